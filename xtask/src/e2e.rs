@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::setup;
+use crate::{lints, setup};
 
 /// Runs the cases against the test build, which has assertions and the simulator's hooks.
 pub fn on_test_build() -> Result<Command, String> {
@@ -19,7 +19,7 @@ pub fn on_release_build() -> Result<Command, String> {
 
 /// `directory` has `instar` and `instarctl`.
 pub fn against(directory: &Path) -> Command {
-    let mut test = setup::cargo();
+    let mut test = lints::cargo_for_tests();
     test.args(["test", "--package=tests", "--test", "e2e", "--", "--require-match"]);
     test.env("INSTAR_BINARY", directory.join("instar"));
     test

@@ -3,7 +3,8 @@
 //! Invariant: a file is an input unless a rule here excludes it. So a new kind of file can cost a
 //! run, but cannot keep a stale result.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::process::Command;
 
 use crate::setup;
@@ -17,6 +18,10 @@ const REPORTING: [&str; 4] = [
     "xtask/src/release/notes.rs",
     "xtask/src/release/table.rs",
 ];
+/// The binaries contain only compiled code from these directories. Others have sources that
+/// `instarctl` embeds as text, inline tests included.
+const COMPILED: [&str; 4] = ["bolt/", "console/src/", "ctl/src/", "host/"];
+const INLINE_TESTS: &str = "\n#[cfg(test)]\nmod tests {\n";
 /// Prefixes of the variables that change what the compilers produce.
 const BUILD_VARIABLES: [&str; 5] =
     ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS", "CARGO_PROFILE_", "CFLAGS", "INSTAR_GIT_SHA"];
@@ -62,8 +67,9 @@ impl Inputs {
 
 /// The files of `HEAD`, and the compiler with its settings.
 pub struct Tree {
-    /// From `git ls-tree -z`: each entry has a file's mode and hash, a tab, and its path.
-    listing: String,
+    /// Each path, with its mode and a hash of its content. The inline tests of `a.rs` are listed
+    /// apart from its other code, as `a.rs/tests.rs`.
+    files: BTreeMap<String, String>,
     settings: Vec<String>,
 }
 
@@ -77,7 +83,28 @@ impl Tree {
             }
         }
         settings.sort();
-        Ok(Self { listing: git(&["ls-tree", "-r", "-z", "HEAD"])?, settings })
+        let listing = git(&["ls-tree", "-r", "-z", "HEAD"])?;
+        let entries = listing.split('\0').filter_map(|entry| entry.split_once('\t'));
+        let files = entries.map(|(content, path)| (path.to_owned(), content.to_owned())).collect();
+        let mut tree = Self { files, settings };
+        for (path, source) in compiled_sources()? {
+            tree.add_source(&path, &source);
+        }
+        Ok(tree)
+    }
+
+    /// Inline tests count as a file of their own only if they end the source. No other code then
+    /// moves to another line when they change.
+    fn add_source(&mut self, path: &str, source: &str) {
+        let ends_source = |tests: &str| tests.split_once("\n}\n").is_some_and(|it| it.1.is_empty());
+        let mut code = source;
+        if let Some((before, tests)) = source.split_once(INLINE_TESTS)
+            && ends_source(tests)
+        {
+            self.files.insert(format!("{path}/tests.rs"), hash(tests));
+            code = before;
+        }
+        self.files.insert(path.to_owned(), hash(code));
     }
 
     /// Leaves out the test files in the directories `unread`. `further` describes the inputs that
@@ -86,17 +113,28 @@ impl Tree {
         let is_unread = |path: &str| {
             Inputs::of(path) != Inputs::Binaries && unread.iter().any(|it| path.starts_with(it))
         };
-        let mut hasher = DefaultHasher::new();
-        self.settings.hash(&mut hasher);
-        further.hash(&mut hasher);
-        for entry in self.listing.split('\0') {
-            match entry.split_once('\t') {
-                Some((_, path)) if Inputs::of(path) > inputs || is_unread(path) => {}
-                _ => entry.hash(&mut hasher),
-            }
-        }
-        format!("{:016x}", hasher.finish())
+        let is_input = |path: &str| Inputs::of(path) <= inputs && !is_unread(path);
+        let files = Vec::from_iter(self.files.iter().filter(|(path, _)| is_input(path)));
+        hash((&self.settings, further, files))
     }
+}
+
+fn hash(value: impl Hash) -> String {
+    format!("{:016x}", BuildHasherDefault::<DefaultHasher>::new().hash_one(value))
+}
+
+/// The path and the text of each Rust file in `COMPILED`, as `HEAD` has it.
+fn compiled_sources() -> Result<BTreeMap<String, String>, String> {
+    let patterns = COMPILED.map(|directory| format!("{directory}*.rs"));
+    let mut every_line = vec!["grep", "--null", "--no-line-number", "--no-color", "", "HEAD", "--"];
+    every_line.extend(patterns.iter().map(String::as_str));
+    let mut sources = BTreeMap::<String, String>::new();
+    for line in git(&every_line)?.split('\n') {
+        let parts = line.strip_prefix("HEAD:").and_then(|rest| rest.split_once('\0'));
+        let (path, text) = parts.ok_or_else(|| format!("git grep printed {line:?}"))?;
+        sources.entry(path.to_owned()).or_default().extend([text, "\n"]);
+    }
+    Ok(sources)
 }
 
 /// The files among `inputs` that differ from `HEAD`, new ones included.
@@ -122,7 +160,21 @@ mod tests {
     use super::*;
 
     fn tree(path: &str, hash: &str) -> Tree {
-        Tree { listing: format!("100644 blob {hash}\t{path}\0"), settings: Vec::new() }
+        Tree { files: [(path.to_owned(), hash.to_owned())].into(), settings: Vec::new() }
+    }
+
+    #[test]
+    fn change_to_inline_tests_keeps_the_binaries() {
+        let keys = |code: &str, tests: &str, rest: &str| {
+            let mut tree = tree("Cargo.lock", "a");
+            tree.add_source("host/a.rs", &format!("{code}\n{INLINE_TESTS}    {tests}\n}}\n{rest}"));
+            [Binaries, Code].map(|inputs| tree.key(inputs, &[], ""))
+        };
+        let [binaries, code] = keys("a", "b", "");
+        let [same_binaries, other_code] = keys("a", "changed", "");
+        assert!(same_binaries == binaries && other_code != code);
+        assert_ne!(keys("changed", "b", "")[0], binaries);
+        assert_ne!(keys("a", "b", "fn c() {\n}\n")[0], keys("a", "b", "fn d() {\n}\n")[0]);
     }
 
     #[test]

@@ -1,21 +1,22 @@
 //! Checks the standard modules in `modules/`, which are a workspace of their own.
 
-use crate::setup;
+use std::process::Command;
+
+use crate::{lints, setup};
 
 pub fn check_format() -> Result<(), String> {
-    cargo(&["fmt", "--check"])
-}
-
-pub fn lint() -> Result<(), String> {
-    cargo(&["clippy", "--locked", "--all-targets", "--", "--deny", "warnings"])
+    setup::run(
+        setup::cargo().current_dir(setup::workspace().join("modules")).args(["fmt", "--check"]),
+    )
 }
 
 pub fn test() -> Result<(), String> {
-    cargo(&["test", "--quiet", "--locked"])
+    setup::run(cargo().args(["test", "--quiet", "--locked"]))
 }
 
-fn cargo(arguments: &[&str]) -> Result<(), String> {
-    let mut cargo = setup::cargo();
-    cargo.current_dir(setup::workspace().join("modules")).args(arguments);
-    setup::run(cargo.env("CARGO_TARGET_DIR", setup::target_directory().join("modules")))
+pub fn cargo() -> Command {
+    let mut cargo = lints::cargo_for_tests();
+    cargo.current_dir(setup::workspace().join("modules"));
+    cargo.env("CARGO_TARGET_DIR", setup::target_directory().join("modules"));
+    cargo
 }

@@ -19,7 +19,9 @@ mod kubeadm;
 mod kubernetes;
 mod library;
 mod licenses;
+mod lints;
 mod manifests;
+mod priority;
 mod pulley;
 mod python;
 mod release;
@@ -43,7 +45,7 @@ usage: cargo xtask COMMAND [ARGUMENTS]
                     --root DIRECTORY to DIRECTORY/bin
   cluster           run three members on 127.0.0.1, ports 2379, 22379 and 32379
   test [STEP…]      run the unit tests, the main end-to-end cases and a few simulations; --ci runs
-                    what CI adds to those, --full all steps, STEP selects some, --list lists them
+                    all that CI runs, --full all steps, STEP selects some, --list lists them
   sim [OPTIONS]     simulate clusters under faults, on all cores; --seed N replays one run, and
                     --release uses the faster build (OPTIONS: see `cargo xtask sim --help`)
   console [WORDS]   test the web console in Chromium; WORDS select tests, --screenshots takes

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::dist::{copy, create_dir};
-use crate::{e2e, setup};
+use crate::{e2e, lints, setup};
 
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=12;
 /// The test build does not optimise the interpreter, because nothing else runs it.
@@ -37,9 +37,9 @@ pub fn test() -> Result<(), String> {
         }
         println!("seed {seed} has the same trace under Pulley");
     }
-    setup::run(
-        setup::cargo().args(["test", "--workspace", "--lib"]).args(OPTIONS).arg("fuel_corpus"),
-    )
+    // `sim` is selected only for its feature.
+    let corpus = ["test", "--package=sim", "--package=instar-apply", "--lib", "fuel_corpus"];
+    setup::run(lints::cargo_for_tests().args(corpus).args(OPTIONS))
 }
 
 /// The timeline of a seed. It ends with the digest of all that the members wrote and sent.

@@ -11,15 +11,16 @@ mod steps;
 mod table;
 
 use std::fs;
+use std::thread;
 use std::time::Instant;
 
 use self::journal::{Journal, Outcome, Status};
 use self::keys::Keys;
-use self::steps::{Step, Subject};
+use self::steps::{Step, Subject, Turn};
 use crate::dist::{self, create_dir, write};
 use crate::inputs::{self, Inputs};
 use crate::setup::{self, at, if_exists};
-use crate::{deny, skip, test};
+use crate::{deny, lints, priority, skip, test};
 
 const TABLE: &str = "CHECKS.txt";
 const SUMS: &str = "SHA256SUMS";
@@ -37,9 +38,9 @@ struct Release<'s> {
 pub fn run(arguments: &[String]) -> Result<(), String> {
     create_dir(&setup::target_directory())?;
     let steps = steps::all()?;
-    let journal = Journal::open(setup::target_directory().join("release-results.txt"))?;
-    let mut release =
-        Release { steps: &steps, commit: inputs::head()?, journal, keys: Keys::new()? };
+    let commit = inputs::head()?;
+    let open = || Release::open(&steps, &commit);
+    let mut release = open()?;
     if arguments == ["--list"] {
         print!("{}", release.table()?);
         return Ok(());
@@ -53,13 +54,27 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
     for file in [SUMS, TABLE].map(|name| dist::directory().join(name)) {
         if_exists(&file, fs::remove_file(&file))?;
     }
-    let result = release.run_steps(arguments);
-    let mut open = release.finish()?;
+    lints::include_in_test_builds();
+    // Each turn reads the journal again, and so sees what the earlier ones have made.
+    let result = run_turns(|turn| open()?.run_steps(turn, arguments));
+    let mut open = open()?.finish()?;
     result?;
     if !arguments.is_empty() {
         open.retain(|name| arguments.contains(name));
     }
     if open.is_empty() { Ok(()) } else { Err(format!("still to pass: {}", open.join(", "))) }
+}
+
+fn run_turns(run: impl Fn(Turn) -> Result<(), String> + Sync) -> Result<(), String> {
+    run(Turn::First)?;
+    thread::scope(|scope| {
+        let spare = scope.spawn(|| {
+            priority::lower();
+            run(Turn::Spare)
+        });
+        run(Turn::Tests).and(spare.join().expect("no step panics"))
+    })?;
+    run(Turn::Last)
 }
 
 fn check_variables() -> Result<(), String> {
@@ -72,15 +87,20 @@ fn check_variables() -> Result<(), String> {
     Ok(())
 }
 
-impl Release<'_> {
+impl<'s> Release<'s> {
+    fn open(steps: &'s [Step], commit: &str) -> Result<Self, String> {
+        let journal = Journal::open(setup::target_directory().join("release-results.txt"))?;
+        Ok(Self { steps, commit: commit.to_owned(), journal, keys: Keys::new()? })
+    }
+
     fn status(&mut self, step: &Step) -> Result<Status, String> {
         Ok(self.journal.status(&step.name, &self.keys.of(step)?))
     }
 
-    /// Runs the named steps and what they need, or without names, all that are due.
-    fn run_steps(&mut self, names: &[String]) -> Result<(), String> {
+    /// Of one turn, runs the named steps and what they need, or without names, all that are due.
+    fn run_steps(&mut self, turn: Turn, names: &[String]) -> Result<(), String> {
         let steps = self.steps;
-        for step in steps {
+        for step in steps.iter().filter(|it| it.turn == turn) {
             let is_needed = names.is_empty()
                 || steps.iter().any(|it| names.contains(&it.name) && it.needs(step));
             let is_due = is_needed && self.journal.is_due(&step.name, &self.keys.of(step)?);
@@ -101,12 +121,11 @@ impl Release<'_> {
     fn run_step(&mut self, step: &Step) -> Result<(), String> {
         self.check_unchanged()?;
         eprintln!("== release: {}", step.name);
-        if step.runs_binaries() {
+        if step.needs_test_build() {
             test::steps::build().map_err(|error| format!("the test build failed: {error}"))?;
         }
         let started = Instant::now();
-        let file = setup::target_directory().join(format!("skipped-{}", std::process::id()));
-        let (result, skipped) = skip::collect(&file, &step.run).map_err(at(&file))?;
+        let (result, skipped) = skip::collect(&step.name, &step.run)?;
         if let Err(error) = &result {
             eprintln!("{error}");
         }

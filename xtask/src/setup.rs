@@ -4,7 +4,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::skip;
+use crate::{lints, skip};
 
 const WASM_TARGET: &str = "wasm32-unknown-unknown";
 
@@ -128,7 +128,8 @@ pub fn has(program: &str) -> bool {
 /// command recompiles what another has built. `tests/support` selects all but the one named here.
 pub fn build_for_tests(targets: &[&str]) -> Result<(), String> {
     wasm_target()?;
-    run(cargo().args(["build", "--workspace", "--features=instar-apply/testing"]).args(targets))
+    let mut build = lints::cargo_for_tests();
+    run(build.args(["build", "--workspace", "--features=instar-apply/testing"]).args(targets))
 }
 
 /// Builds the server of the test build, which is the quickest to compile, and returns its path.

@@ -8,14 +8,15 @@ use crate::setup;
 pub fn run(options: &[impl AsRef<str>]) -> Result<(), String> {
     let (release, options): (Vec<&str>, Vec<&str>) =
         options.iter().map(AsRef::as_ref).partition(|option| *option == "--release");
-    let directory = if release.is_empty() {
+    let (directory, cache) = if release.is_empty() {
         setup::build_for_tests(&["--bin", "sim"])?;
-        setup::test_directory()
+        (setup::test_directory(), "sim")
     } else {
         setup::wasm_target()?;
         setup::run(setup::cargo().args(["build", "--release", "--package", "sim"]))?;
-        setup::release_directory()
+        // A release runs both builds at the same time.
+        (setup::release_directory(), "sim-release")
     };
     let mut sim = Command::new(directory.join("sim"));
-    setup::run(sim.arg("--cache").arg(setup::target_directory().join("sim")).args(options))
+    setup::run(sim.arg("--cache").arg(setup::target_directory().join(cache)).args(options))
 }

@@ -10,6 +10,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::setup;
+
 const FILE_VARIABLE: &str = "INSTAR_SKIPPED";
 
 thread_local! {
@@ -37,12 +39,18 @@ pub fn pass_to(command: &mut Command) {
     }
 }
 
-/// Runs a step with a temporary file at `path`. Returns its result, and what it has skipped.
-pub fn collect<T>(path: &Path, step: impl FnOnce() -> T) -> io::Result<(T, Vec<String>)> {
+/// Runs a step, or a part of one, whose `name` is unique in this process. Returns its result, and
+/// what it has skipped.
+pub fn collect<T>(name: &str, step: impl FnOnce() -> T) -> Result<(T, Vec<String>), String> {
+    let path = setup::target_directory().join(format!("skipped-{name}-{}", std::process::id()));
+    collect_in(&path, step).map_err(setup::at(&path))
+}
+
+fn collect_in<T>(path: &Path, step: impl FnOnce() -> T) -> io::Result<(T, Vec<String>)> {
     fs::write(path, "")?;
-    FILE.set(Some(path.to_owned()));
+    let outer = FILE.replace(Some(path.to_owned()));
     let result = step();
-    FILE.set(None);
+    FILE.set(outer);
     let skipped = fs::read_to_string(path)?.lines().map(str::to_owned).collect();
     fs::remove_file(path)?;
     Ok((result, skipped))
@@ -55,7 +63,7 @@ mod tests {
     #[test]
     fn skips_of_a_child_process_are_collected() {
         let path = std::env::temp_dir().join(format!("instar-skipped-{}", std::process::id()));
-        let collected = collect(&path, || {
+        let collected = collect_in(&path, || {
             let mut test = Command::new("sh");
             pass_to(test.args(["-c", r#"echo 'case: no Go' >> "$INSTAR_SKIPPED""#]));
             test.status().unwrap().success()

@@ -1,14 +1,23 @@
 //! `cargo xtask test`: selects steps and runs them.
+//!
+//! The steps of one phase run in order. Phases on different lines run at the same time:
+//!
+//! ```text
+//! Compile    ─┬─> Clusters ─┬─> Alone
+//! Background ─┘   Unit      │
+//!                 Spare    ─┘
+//! ```
 
 mod report;
 pub mod steps;
 
+use std::thread;
 use std::time::Instant;
 
 use self::report::Report;
-use self::steps::{BUILD, Phase, STEPS, Step, Tier};
+use self::steps::{BUILD, LINTS, Phase, STEPS, Step, Tier};
 use crate::dist::create_dir;
-use crate::setup;
+use crate::{lints, priority, setup};
 
 const ESTIMATE: &str = "on two cores, the first run takes about 23 minutes after `cargo xtask serve`, \
     and 17 more without it; with Go, compiling etcd adds a few";
@@ -25,23 +34,37 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
     }
     setup::wasm_target()?;
     create_dir(&setup::target_directory())?;
-    let (started, report) = (Instant::now(), Report::default());
+    if [LINTS, BUILD].iter().all(|name| steps.iter().any(|step| step.name == *name)) {
+        lints::include_in_test_builds();
+    }
+    let (started, report) = (Instant::now(), Report::new(&steps));
     let of = |phase| steps.iter().copied().filter(move |step| step.phase == phase);
-    let is_built = std::thread::scope(|scope| {
-        scope.spawn(|| of(Phase::Background).for_each(|step| _ = report.run(step)));
+    // A failed step does not stop the others, so that one run shows every failure.
+    let run_all = |phase| of(phase).for_each(|step| _ = report.run(step));
+    let is_built = thread::scope(|scope| {
+        scope.spawn(|| run_all(Phase::Background));
         of(Phase::Compile).all(|step| report.run(step))
     });
     if is_built {
-        // A failed step does not stop the others, so that one run shows every failure.
-        of(Phase::Test).for_each(|step| _ = report.run(step));
+        thread::scope(|scope| {
+            scope.spawn(|| run_all(Phase::Unit));
+            scope.spawn(|| {
+                priority::lower();
+                run_all(Phase::Spare);
+            });
+            run_all(Phase::Clusters);
+        });
+        run_all(Phase::Alone);
     }
-    report.finish(&steps, started.elapsed())
+    report.finish(started.elapsed())
 }
 
 /// The steps that the arguments ask for, in the order of `STEPS`.
 fn select(arguments: &[String]) -> Result<Vec<&'static Step>, String> {
-    let is_full = arguments.iter().any(|word| word == "--full");
-    let tier = if arguments.iter().any(|word| word == "--ci") { Tier::Ci } else { Tier::Default };
+    let has = |flag: &str| arguments.iter().any(|word| word == flag);
+    let flags = [("--full", Tier::Full), ("--ci", Tier::Ci)];
+    let tier =
+        flags.into_iter().find(|(flag, _)| has(flag)).map_or(Tier::Default, |(_, tier)| tier);
     let names: Vec<&str> = arguments
         .iter()
         .map(String::as_str)
@@ -51,9 +74,9 @@ fn select(arguments: &[String]) -> Result<Vec<&'static Step>, String> {
         return Err(format!("unknown step {unknown:?}\n\n{}", usage()));
     }
     let is_chosen = |step: &Step| {
-        if names.is_empty() { is_full || step.tier == tier } else { names.contains(&step.name) }
+        if names.is_empty() { step.tier <= tier } else { names.contains(&step.name) }
     };
-    let has_tests = STEPS.iter().any(|step| is_chosen(step) && step.phase == Phase::Test);
+    let has_tests = STEPS.iter().any(|step| is_chosen(step) && step.phase.needs_build());
     Ok(STEPS.iter().filter(|step| is_chosen(step) || (has_tests && step.name == BUILD)).collect())
 }
 
@@ -61,7 +84,7 @@ fn usage() -> String {
     let mut text = "usage: cargo xtask test [--ci | --full | STEP…]\n".to_owned();
     for (tier, title) in [
         (Tier::Default, "By default"),
-        (Tier::Ci, "With --ci"),
+        (Tier::Ci, "--ci runs those, and"),
         (Tier::Full, "--full runs all of those, and"),
     ] {
         text += &format!("\n{title}:\n");
@@ -82,12 +105,11 @@ mod tests {
     }
 
     #[test]
-    fn ci_repeats_only_the_build_and_the_full_tier_has_all_steps() {
-        let mut default = selected(&[]).unwrap();
+    fn each_tier_includes_the_one_before() {
+        let default = selected(&[]).unwrap();
         let ci = selected(&["--ci"]).unwrap();
         assert!(default.contains(&"e2e-main") && ci.contains(&"lints") && !ci.contains(&"compat"));
-        default.retain(|step| ci.contains(step));
-        assert_eq!(default, [BUILD]);
+        assert!(!default.contains(&"lints") && default.iter().all(|step| ci.contains(step)));
         assert_eq!(selected(&["--full"]).unwrap().len(), STEPS.len());
     }
 

@@ -5,9 +5,11 @@
 //! | None | All cases but the slow ones |
 //! | `WORD` | The cases whose names contain it, slow or not |
 //! | `--main`, `--skip-main` | Only the main cases; none of them |
+//! | `--alone`, `--skip-alone` | Only the cases that need an idle host; none of them |
 //! | `--ignored`, `--include-ignored` | Only the slow cases; all cases |
 //! | `--skip=WORD` | No case whose name contains it. `--skip=e2e::` skips all |
 //! | `--under=NAME,NAME`, `--under=all` | Each selected case under each of these conditions |
+//! | `--under=preloaded`, `--under=external` | The same for the conditions that need `preload.c`, and for the others |
 //! | `--sample=SEED` | Only one of the selected cases for each condition |
 
 use anyhow::{Context, Result};
@@ -15,7 +17,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::{Case, Tier};
+use super::{Case, Schedule, Tier};
 use crate::condition::{self, Named};
 
 /// A case, and the condition under which it runs.
@@ -23,9 +25,15 @@ pub type Pair<'c> = (&'c Case, Option<Named>);
 
 pub fn with_conditions<'c>(cases: &[&'c Case], arguments: &[String]) -> Result<Vec<Pair<'c>>> {
     let value = |flag: &str| arguments.iter().find_map(|word| word.strip_prefix(flag));
+    let with_preload = |wanted: bool| {
+        let found = condition::ALL.into_iter().filter(move |(_, it)| it.needs_preload() == wanted);
+        found.map(Some).collect()
+    };
     let conditions = match value("--under=") {
         None => vec![None],
         Some("all") => condition::ALL.map(Some).to_vec(),
+        Some("preloaded") => with_preload(true),
+        Some("external") => with_preload(false),
         Some(names) => names.split(',').map(|name| named(name).map(Some)).collect::<Result<_>>()?,
     };
     let seed = value("--sample=").map(str::parse).transpose().context("--sample needs a number")?;
@@ -55,7 +63,9 @@ pub fn is_selected(case: &Case, arguments: &[String]) -> bool {
         Tier::Slow => has("--ignored") || has("--include-ignored") || !words.is_empty(),
     };
     let mut skipped = arguments.iter().filter_map(|word| word.strip_prefix("--skip="));
+    let is_alone = case.schedule == Schedule::Alone;
     is_in_tier
+        && !has(if is_alone { "--skip-alone" } else { "--alone" })
         && (words.is_empty() || words.iter().any(|word| case.name.contains(word.as_str())))
         && !skipped.any(|word| format!("e2e::{}", case.name).contains(word))
 }
@@ -63,7 +73,6 @@ pub fn is_selected(case: &Case, arguments: &[String]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::case::Schedule;
 
     mod area {
         use crate::case::{TestContext, Verdict};
@@ -99,6 +108,12 @@ mod tests {
     }
 
     #[test]
+    fn cases_that_run_alone_and_the_others_add_up() {
+        assert_eq!(selected(&["area::", "--alone"]), ["area::timed"]);
+        assert_eq!(selected(&["area::", "--skip-alone"]), ["area::quick", "area::long"]);
+    }
+
+    #[test]
     fn words_select_from_both_tiers() {
         assert_eq!(selected(&["area::", "--skip=timed"]), ["area::quick", "area::long"]);
         assert!(selected(&["--skip=e2e::"]).is_empty());
@@ -113,6 +128,8 @@ mod tests {
         assert_eq!(count("--quiet"), Some(3));
         assert_eq!(count("--under=1-cpu,distant"), Some(6));
         assert_eq!(count("--under=all --sample=7"), Some(condition::ALL.len()));
+        assert_eq!(count("--under=external --sample=7"), Some(3));
+        assert_eq!(count("--under=preloaded --sample=7"), Some(condition::ALL.len() - 3));
         assert_eq!(count("--under=water"), None);
     }
 }

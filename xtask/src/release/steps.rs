@@ -1,27 +1,28 @@
 //! The steps of a release in their order, and what each depends on.
 //!
 //! Invariants: a step of `cargo xtask test` is a step here unless `REPLACED` names it, and depends on
-//! every file unless `inputs_of` names it. No step uses the profile `release`.
+//! every file unless `inputs_of` names it. Each end-to-end case runs once: on the archive if it can.
 
-use std::path::Path;
 use std::process::Command;
 
 use super::notes;
 use crate::dist::{self, Archive, VERSION};
 use crate::inputs::Inputs::{self, All, Cases, Code, Reference};
-use crate::skip::skip;
-use crate::test::steps::{Phase, STEPS, memory};
+use crate::skip::{self, skip};
+use crate::test::steps::{STEPS, memory};
 use crate::{aarch64, console, e2e, go, manifests, setup, shipped, sim};
 
 const SEED_GROUPS: u64 = 10;
 const SEEDS_PER_GROUP: u64 = 100;
 /// Steps of `cargo xtask test`, each with the step that does its work here.
-const REPLACED: [(&str, &str); 10] = [
-    ("e2e-main", "e2e"),
-    ("e2e", "e2e"),
-    ("e2e-slow", "e2e-slow"),
+const REPLACED: [(&str, &str); 12] = [
+    ("e2e-main", "dist-e2e"),
+    ("e2e", "dist-e2e"),
+    ("e2e-alone", "dist-e2e"),
+    ("e2e-slow", "dist-e2e-slow"),
     ("e2e-release", "dist-e2e"),
-    ("conditions", "conditions-all"),
+    ("conditions", "conditions"),
+    ("conditions-all", "conditions"),
     ("console", "console"),
     ("console-auth", "console"),
     ("sim-long", "seeds-1"),
@@ -33,7 +34,7 @@ const REPLACED: [(&str, &str); 10] = [
 const SUITES: [(&str, &[&str]); 8] = [
     ("console/", &["console"]),
     ("host/", &["crashes", "fuel", "pulley"]),
-    ("tests/bench/", &["dist-bench", "dist-memory", "dist-e2e-slow", "e2e-slow"]),
+    ("tests/bench/", &["dist-bench", "dist-memory", "dist-e2e-slow"]),
     ("tests/fuzz/", &["fuzz"]),
     ("tests/kubeadm/", &["kubeadm"]),
     ("tests/kubernetes-suites/", &["k8s-suites"]),
@@ -44,14 +45,25 @@ const SUITES: [(&str, &[&str]); 8] = [
 const PAGE_CASES: [&str; 1] = ["tutorial::"];
 /// Those that read the pages of `Inputs::Reference`.
 const REFERENCE_CASES: [&str; 2] = ["library::", "starts::"];
-/// See `Condition::needs_preload` in the tests.
-const STATIC_CONDITIONS: &str = "distant,foreign-bytes,small-volume";
 
 pub struct Step {
     pub name: String,
     pub inputs: Inputs,
     pub subject: Subject,
-    pub run: Box<dyn Fn() -> Result<(), String>>,
+    pub turn: Turn,
+    pub run: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
+}
+
+/// When a step runs. `Tests` and `Spare` run at the same time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Turn {
+    /// The native archive, and the steps that measure it. They need an idle host.
+    First,
+    Tests,
+    /// Has no timeouts, and gets the CPU time that the tests leave. It must not use the test build.
+    Spare,
+    /// Checks what `Spare` has built.
+    Last,
 }
 
 /// What a step checks or makes.
@@ -60,6 +72,8 @@ pub enum Subject {
     Sources,
     Advisories,
     TestBuild,
+    /// The optimised build of the simulator.
+    Simulator,
     /// Makes this archive.
     Archive(Archive),
     /// Checks the binaries that were unpacked from it.
@@ -78,13 +92,18 @@ impl Step {
         }
     }
 
-    pub fn runs_binaries(&self) -> bool {
+    fn in_turn(self, turn: Turn) -> Self {
+        Self { turn, ..self }
+    }
+
+    pub fn needs_test_build(&self) -> bool {
         matches!(self.subject, Subject::TestBuild | Subject::Unpacked(_))
     }
 
     /// The directories of `SUITES` whose test files cannot change its result.
     pub fn unread(&self) -> Vec<&'static str> {
-        if !self.runs_binaries() || self.name.starts_with("unit") {
+        let runs_binaries = self.needs_test_build() || self.subject == Subject::Simulator;
+        if !runs_binaries || self.name.starts_with("unit") {
             return Vec::new();
         }
         let is_among = |users: &[&str]| users.iter().any(|it| self.name.starts_with(it));
@@ -100,42 +119,58 @@ fn step(
     name: &str,
     inputs: Inputs,
     subject: Subject,
-    run: impl Fn() -> Result<(), String> + 'static,
+    run: impl Fn() -> Result<(), String> + Send + Sync + 'static,
 ) -> Step {
-    Step { name: name.to_owned(), inputs, subject, run: Box::new(run) }
+    Step { name: name.to_owned(), inputs, subject, turn: Turn::Tests, run: Box::new(run) }
 }
 
 pub fn all() -> Result<Vec<Step>, String> {
     let native = Subject::Unpacked(Archive::NATIVE);
-    let mut steps = vec![
+    let first = [
         step("dist", All, Subject::Archive(Archive::NATIVE), native_archive),
         step("chart", Code, Subject::File(manifests::PACKAGE), || {
             manifests::package(&dist::directory())
         }),
         step("notes", All, Subject::File(notes::FILE), notes::write),
+        step("dist-memory", Code, native, || memory(&Archive::NATIVE.binaries())),
+        step("dist-bench", Code, native, benchmark),
     ];
-    steps.extend(end_to_end("dist-e2e", native, &Archive::NATIVE.binaries()));
+    let mut steps = Vec::from(first.map(|it| it.in_turn(Turn::First)));
+    steps.extend(end_to_end());
     steps.push(step("dist-conditions", Cases, native, static_conditions));
-    steps.push(step("dist-memory", Code, native, || memory(&Archive::NATIVE.binaries())));
-    steps.push(step("dist-bench", Code, native, benchmark));
-    steps.extend(end_to_end("e2e", Subject::TestBuild, &setup::test_directory()));
+    steps.push(step("conditions", Cases, Subject::TestBuild, || {
+        setup::run(e2e::on_test_build()?.args(["--main", "--under=preloaded"]))
+    }));
     steps.push(step("console", Code, Subject::TestBuild, || console::run(&[])));
     for test in STEPS.iter().filter(|it| REPLACED.iter().all(|(name, _)| *name != it.name)) {
-        let subject = match test.phase {
-            Phase::Test => Subject::TestBuild,
-            _ if test.name == "advisories" => Subject::Advisories,
+        let subject = match test.name {
+            "advisories" => Subject::Advisories,
+            _ if test.phase.needs_build() => Subject::TestBuild,
             _ => Subject::Sources,
         };
         steps.push(step(test.name, inputs_of(test.name), subject, test.run));
     }
-    // Further finds would only measure how hard each bug is to find.
-    steps.push(step("sim-bugs", Code, Subject::TestBuild, || sim::run(&["--bugs=1", "--from=1"])));
+    steps.extend(spare()?.into_iter().map(|it| it.in_turn(Turn::Spare)));
+    let on_arm = step("aarch64", Cases, Subject::Unpacked(Archive::AARCH64), || {
+        aarch64::test_server(&aarch64::prepare()?, &Archive::AARCH64.binaries().join("instar"))
+    });
+    steps.push(on_arm.in_turn(Turn::Last));
+    Ok(steps)
+}
+
+fn spare() -> Result<Vec<Step>, String> {
+    let simulate = |name: &str, options: [String; 2]| {
+        let options = [&["--release".to_owned()], &options[..]].concat();
+        step(name, Code, Subject::Simulator, move || sim::run(&options))
+    };
+    let mut steps = Vec::new();
     for group in 0..SEED_GROUPS {
         let from = first_seed(VERSION)? + group * SEEDS_PER_GROUP;
         let options = [format!("--from={from}"), format!("--seeds={SEEDS_PER_GROUP}")];
-        let name = format!("seeds-{}", group + 1);
-        steps.push(step(&name, Code, Subject::TestBuild, move || sim::run(&options)));
+        steps.push(simulate(&format!("seeds-{}", group + 1), options));
     }
+    // Further finds would only measure how hard each bug is to find.
+    steps.push(simulate("sim-bugs", ["--bugs=1", "--from=1"].map(String::from)));
     // Last, so that a fix for another step does not cost this build again.
     steps.push(step("dist-aarch64", All, Subject::Archive(Archive::AARCH64), || {
         match aarch64::prepare() {
@@ -143,18 +178,15 @@ pub fn all() -> Result<Vec<Step>, String> {
             Err(why) => skip(&why),
         }
     }));
-    steps.push(step("aarch64", Cases, Subject::Unpacked(Archive::AARCH64), || {
-        aarch64::test_server(&aarch64::prepare()?, &Archive::AARCH64.binaries().join("instar"))
-    }));
     Ok(steps)
 }
 
 fn inputs_of(test_step: &str) -> Inputs {
     match test_step {
-        "go" | "python" | "manifests" | "alerts" | "etcd" | "etcd-older" | "unit" | "unit-ci"
-        | "library" | "sim-few" | "sim" | "crashes" | "fuzz" | "fuel" | "robustness"
-        | "k8s-suites" | "kubeadm" | "deny" | "advisories" => Code,
-        "format" | "typescript" | "conditions-all" | "differential" | "pulley" | "s3" => Cases,
+        "go" | "python" | "manifests" | "alerts" | "etcd" | "etcd-older" | "unit"
+        | "unit-servers" | "unit-ci" | "library" | "sim-few" | "sim" | "crashes" | "fuzz"
+        | "fuel" | "robustness" | "k8s-suites" | "kubeadm" | "deny" | "advisories" => Code,
+        "format" | "typescript" | "differential" | "pulley" | "s3" => Cases,
         "compat" | "kubernetes" => Reference,
         _ => All,
     }
@@ -172,12 +204,10 @@ fn native_archive() -> Result<(), String> {
 }
 
 /// Steps that together run each case once.
-fn end_to_end(name: &str, subject: Subject, binaries: &Path) -> [Step; 4] {
+fn end_to_end() -> [Step; 4] {
     let part = |suffix: &str, inputs, arguments: Vec<String>| {
-        let binaries = binaries.to_owned();
-        step(&format!("{name}{suffix}"), inputs, subject, move || {
-            setup::run(e2e::against(&binaries).args(&arguments))
-        })
+        let subject = Subject::Unpacked(Archive::NATIVE);
+        step(&format!("dist-e2e{suffix}"), inputs, subject, move || on_archive(&arguments))
     };
     let readers = PAGE_CASES.iter().chain(&REFERENCE_CASES);
     let others: Vec<String> = readers.map(|word| format!("--skip={word}")).collect();
@@ -189,13 +219,31 @@ fn end_to_end(name: &str, subject: Subject, binaries: &Path) -> [Step; 4] {
     ]
 }
 
+/// A static server cannot load `preload.c`, so the test build runs the cases that the archive has skipped.
+fn on_archive(arguments: &[String]) -> Result<(), String> {
+    let on_archive = || setup::run(e2e::against(&Archive::NATIVE.binaries()).args(arguments));
+    let (result, skipped) = skip::collect("on-archive", on_archive)?;
+    result?;
+    if skipped.is_empty() {
+        return Ok(());
+    }
+    for line in &skipped {
+        skip(&format!("on the archive: {line}"))?;
+    }
+    setup::run(e2e::on_test_build()?.args(skipped.iter().map(|line| case_in(line))))
+}
+
+/// See `list_as_skipped` in `tests/support`.
+fn case_in(skipped: &str) -> &str {
+    skipped.split_once(": ").map_or(skipped, |(case, _)| case)
+}
+
 fn static_conditions() -> Result<(), String> {
-    let mut cases = e2e::against(&Archive::NATIVE.binaries());
-    setup::run(cases.arg("--main").arg(format!("--under={STATIC_CONDITIONS}")))?;
-    skip(&format!(
-        "all conditions but {STATIC_CONDITIONS}: a static server cannot load preload.c; \
-         conditions-all runs them on the test build"
-    ))
+    setup::run(e2e::against(&Archive::NATIVE.binaries()).args(["--main", "--under=external"]))?;
+    skip(
+        "the conditions that need preload.c, which a static server cannot load; the step \
+         conditions runs them on the test build",
+    )
 }
 
 /// The default workloads must complete. Their results are for a person to judge.
@@ -234,10 +282,12 @@ mod tests {
     fn names_are_unique_and_archives_precede_their_tests() {
         let steps = all().unwrap();
         assert_eq!(steps[0].name, "dist");
+        assert!(steps.is_sorted_by_key(|it| it.turn));
         for (index, step) in steps.iter().enumerate() {
             assert!(steps[..index].iter().all(|it| it.name != step.name), "{}", step.name);
             let has_archive = steps[..index].iter().any(|it| step.needs(it));
             assert_eq!(has_archive, matches!(step.subject, Subject::Unpacked(_)), "{}", step.name);
+            assert!(step.turn != Turn::Spare || !step.needs_test_build(), "{}", step.name);
         }
         for (old, new) in REPLACED {
             assert!(STEPS.iter().any(|it| it.name == old), "{old}");
@@ -257,6 +307,11 @@ mod tests {
             }
             assert!(unread("compat").contains(&directory), "{directory}");
         }
+    }
+
+    #[test]
+    fn skipped_case_is_selected_by_its_name() {
+        assert_eq!(case_in("slow::disk_hangs: a static server: no preload"), "slow::disk_hangs");
     }
 
     #[test]

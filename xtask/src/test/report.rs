@@ -1,14 +1,12 @@
 //! Runs single steps, and prints the final table of their results.
 //!
 //! Invariant: a step is shown as passed only if it has run, and has skipped nothing.
-#![allow(clippy::disallowed_types, reason = "xtask has no dependencies")]
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use super::steps::Step;
-use crate::setup::{self, at};
 use crate::skip;
 
 struct Outcome {
@@ -27,39 +25,46 @@ impl Outcome {
     }
 }
 
-/// The steps that have ended, by name.
-#[derive(Default)]
-pub struct Report(Mutex<BTreeMap<&'static str, Outcome>>);
+/// The selected steps, each with its outcome once it has ended.
+pub struct Report<'s> {
+    steps: &'s [&'static Step],
+    outcomes: BTreeMap<&'static str, OnceLock<Outcome>>,
+}
 
-impl Report {
+impl<'s> Report<'s> {
+    pub fn new(steps: &'s [&'static Step]) -> Self {
+        Self { steps, outcomes: steps.iter().map(|step| (step.name, OnceLock::new())).collect() }
+    }
+
     /// Runs a step. Returns false if it failed.
     pub fn run(&self, step: &Step) -> bool {
-        let name = step.name;
-        eprintln!("== {name}");
-        let started = Instant::now();
-        let file = setup::target_directory().join(format!("skipped-{name}-{}", std::process::id()));
-        let (result, skipped) = match skip::collect(&file, step.run) {
-            Ok(collected) => collected,
-            Err(error) => (Err(at(&file)(error)), Vec::new()),
-        };
-        let is_ok = result.is_ok();
-        let outcome = Outcome { result, skipped, took: started.elapsed() };
-        eprintln!("== {name}, {} s: {}", outcome.took.as_secs(), outcome.verdict());
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name, outcome);
-        is_ok
+        self.outcomes[step.name].get_or_init(|| run(step)).result.is_ok()
     }
 
-    pub fn finish(self, selected: &[&Step], total: Duration) -> Result<(), String> {
-        let outcomes = self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+    pub fn finish(self, total: Duration) -> Result<(), String> {
         eprintln!();
-        for step in selected {
-            eprintln!("{}", row(step.name, outcomes.get(step.name)));
+        let mut failed = Vec::new();
+        for step in self.steps {
+            let outcome = self.outcomes[step.name].get();
+            eprintln!("{}", row(step.name, outcome));
+            if outcome.is_some_and(|it| it.result.is_err()) {
+                failed.push(step.name);
+            }
         }
-        eprintln!("{:<14}{:>5} s", "total", total.as_secs());
-        let failed = outcomes.iter().filter(|(_, outcome)| outcome.result.is_err());
-        let failed: Vec<&str> = failed.map(|(name, _)| *name).collect();
+        eprintln!("{:<14}{:>5} s  steps run at the same time", "total", total.as_secs());
         if failed.is_empty() { Ok(()) } else { Err(format!("failed: {}", failed.join(", "))) }
     }
+}
+
+fn run(step: &Step) -> Outcome {
+    let name = step.name;
+    eprintln!("== {name}");
+    let started = Instant::now();
+    let collected = skip::collect(name, step.run);
+    let (result, skipped) = collected.unwrap_or_else(|error| (Err(error), Vec::new()));
+    let outcome = Outcome { result, skipped, took: started.elapsed() };
+    eprintln!("== {name}, {} s: {}", outcome.took.as_secs(), outcome.verdict());
+    outcome
 }
 
 fn row(name: &str, outcome: Option<&Outcome>) -> String {

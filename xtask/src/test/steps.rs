@@ -1,17 +1,17 @@
 //! The steps of `cargo xtask test`, and their tiers.
 //!
-//! The default tier needs only Rust and a C compiler. CI runs it and then its own tier, and must stay
-//! under 55 minutes from a clean checkout on two cores, so both compile the server in one profile only.
+//! The default tier needs only Rust and a C compiler. CI adds its own tier, and must take at most 50
+//! minutes from a clean checkout on two cores, so it compiles the server only once.
 
 use std::path::Path;
 use std::process::Command;
 
-use self::Phase::{Background, Compile, Test};
+use self::Phase::{Alone, Background, Clusters, Compile, Spare, Unit};
 use self::Tier::{Ci, Default, Full};
 use crate::skip::skip;
 use crate::{
-    aarch64, alerts, compat, console, deny, e2e, fuzz, go, kubeadm, kubernetes, library, manifests,
-    pulley, python, robustness, setup, sim, typescript,
+    aarch64, alerts, compat, console, deny, e2e, fuzz, go, kubeadm, kubernetes, library, lints,
+    manifests, pulley, python, robustness, setup, sim, typescript,
 };
 
 pub struct Step {
@@ -22,7 +22,8 @@ pub struct Step {
     pub run: fn() -> Result<(), String>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// Each includes those before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tier {
     Default,
     Ci,
@@ -35,14 +36,30 @@ pub enum Phase {
     Compile,
     /// Runs in parallel with `Compile`, because it waits for downloads or uses one core.
     Background,
-    /// Needs the step `BUILD`.
-    Test,
+    /// Starts servers, and mostly waits for them. Two such steps would disturb each other.
+    Clusters,
+    /// Runs in parallel with `Clusters`.
+    Unit,
+    /// Has no timeouts, and gets the CPU time that `Clusters` and `Unit` leave.
+    Spare,
+    /// Runs last, because it needs an idle host or builds further binaries.
+    Alone,
+}
+
+impl Phase {
+    /// Whether its steps need the step `BUILD`.
+    pub fn needs_build(self) -> bool {
+        !matches!(self, Compile | Background)
+    }
 }
 
 pub const BUILD: &str = "build";
+pub const LINTS: &str = "lints";
 /// Their tests compile in a minute, so that a first result comes long before the rest is built.
 const SMALLEST_CRATES: [&str; 4] = ["bolt", "instar-doctor", "instar-env", "xtask"];
 const CI_CRATES: [&str; 2] = ["fuzz", "instar-commit"];
+/// Their tests start servers and wait for them on the real clock, so the end-to-end cases would make them time out.
+const SERVER_CRATES: [&str; 5] = ["host", "instar-api", "instar-net", "instar-node", "instar-raft"];
 /// They have their own step, so that a release need not repeat the others when a page changes.
 const PAGE_TESTS: [&str; 5] =
     ["tidy::", "programs::tests::", "tests::flags_page::", "tests::page::", "tests::resources::"];
@@ -58,9 +75,9 @@ const fn step(
 
 pub const STEPS: &[Step] = &[
     step("format", (Ci, Compile), "rustfmt", format),
-    step("lints", (Ci, Compile), "clippy, also for the SDK and the standard modules", lints),
     step("unit-first", (Default, Compile), "unit tests of the smallest crates", unit_first),
     step(BUILD, (Default, Compile), "the test build of all binaries and tests", build),
+    step(LINTS, (Ci, Compile), "clippy, also for the SDK and the standard modules", lints::run),
     step("go", (Ci, Background), "gofmt, go vet and the tests of the Go code", go::run),
     step("typescript", (Ci, Background), "tsc, ESLint and the SDK's tests", typescript::run),
     step("python", (Ci, Background), "ruff and mypy", python::run),
@@ -69,82 +86,88 @@ pub const STEPS: &[Step] = &[
     step("etcd", (Default, Background), "compiles the real etcd, for comparisons", || {
         build_etcd(&["tests/etcd"])
     }),
-    step("etcd-older", (Ci, Background), "compiles older releases of etcd", || {
+    step("etcd-older", (Full, Background), "compiles older releases of etcd", || {
         build_etcd(&["tests/etcd-3.5", "tests/etcd-3.5.15", "tests/etcd-3.6"])
     }),
-    step("unit-pages", (Default, Test), "the source rules, and unit tests that read pages", || {
-        setup::run(other_unit_tests().args(PAGE_TESTS))
+    step("unit-pages", (Default, Unit), "the source rules, and unit tests that read pages", || {
+        setup::run(other_unit_tests(&[]).args(PAGE_TESTS))
     }),
-    step("unit", (Default, Test), "the other unit tests", || {
-        setup::run(other_unit_tests().args(PAGE_TESTS.map(|name| format!("--skip={name}"))))
+    step("unit", (Default, Unit), "the other unit tests", || {
+        without_page_tests(&mut other_unit_tests(&SERVER_CRATES))
     }),
     step(
         "unit-ci",
-        (Ci, Test),
+        (Ci, Unit),
         "the fuzz targets on their seeds, and the tests that need git",
         || setup::run(unit_tests("package", &CI_CRATES).args(["--lib", "--", "--quiet"])),
     ),
-    step("library", (Ci, Test), "unit tests of the standard modules", library::test),
-    step("e2e-main", (Default, Test), "the main end-to-end cases of each area", || {
+    step("library", (Ci, Spare), "unit tests of the standard modules", library::test),
+    step("e2e-main", (Default, Clusters), "the main end-to-end cases of each area", || {
         setup::run(e2e::on_test_build()?.arg("--main"))
     }),
-    step("e2e", (Ci, Test), "the other end-to-end cases, except the slow ones", || {
-        setup::run(e2e::on_test_build()?.arg("--skip-main"))
+    step("e2e", (Ci, Clusters), "the other end-to-end cases, except the slow ones", || {
+        setup::run(e2e::on_test_build()?.args(["--skip-main", "--skip-alone"]))
     }),
-    step("conditions", (Ci, Test), "one main case on each kind of host and network", || {
+    step("e2e-alone", (Ci, Alone), "those of them that need an idle host", || {
+        setup::run(e2e::on_test_build()?.args(["--skip-main", "--alone"]))
+    }),
+    step("conditions", (Ci, Clusters), "one main case on each kind of host and network", || {
         setup::run(e2e::on_test_build()?.args(["--main", "--under=all", "--sample=1"]))
     }),
-    step("console", (Ci, Test), "the web console in Chromium", || {
+    step("console", (Ci, Clusters), "the web console in Chromium", || {
         console::run(&["open:", "authenticated:user", "authenticated:cert"].map(String::from))
     }),
+    step("unit-servers", (Default, Clusters), "the unit tests that start servers", || {
+        without_page_tests(unit_tests("package", &SERVER_CRATES).args(["--tests", "--", "--quiet"]))
+    }),
     // The seeds are fixed, so that a commit always has the same result.
-    step("sim-few", (Default, Test), "a few simulated clusters", || {
+    step("sim-few", (Default, Spare), "a few simulated clusters", || {
         sim::run(&["--from", "1", "--seeds", "4"])
     }),
-    step("sim", (Ci, Test), "more of them, and the seeds that once failed", || {
-        sim::run(&["--check", "--from", "5", "--seconds", "20"])
+    step("sim", (Ci, Spare), "more of them, and the seeds that once failed", || {
+        sim::run(&["--check", "--from", "5", "--seeds", "6"])
     }),
-    step("e2e-slow", (Full, Test), "the slow end-to-end tests", || {
+    step("e2e-slow", (Full, Alone), "the slow end-to-end tests", || {
         setup::run(e2e::on_test_build()?.arg("--ignored"))
     }),
     step(
         "conditions-all",
-        (Full, Test),
+        (Full, Alone),
         "every main case on each kind of host and network",
         || setup::run(e2e::on_test_build()?.args(["--main", "--under=all"])),
     ),
-    step("console-auth", (Full, Test), "all flows of the console, signed in on a phone", || {
+    step("console-auth", (Full, Alone), "all flows of the console, signed in on a phone", || {
         console::run(&["authenticated:".to_owned()])
     }),
-    step("differential", (Full, Test), "four times as many random comparisons with etcd", || {
+    step("differential", (Full, Alone), "four times as many random comparisons with etcd", || {
         let cases = ["differential::", "watch::random_streams"];
         setup::run(e2e::on_test_build()?.args(cases).env("INSTAR_CAMPAIGN", "4"))
     }),
-    step("crashes", (Full, Test), "twelve times as many crashes and power losses", || {
-        let mut test = setup::cargo();
+    step("crashes", (Full, Alone), "twelve times as many crashes and power losses", || {
+        let mut test = lints::cargo_for_tests();
         test.args(["test", "--quiet", "--package=instar-apply", "--package=instar-storage"]);
         test.args(["--", "crashes_at_every_step", "power_loss_never"]);
         setup::run(test.env("INSTAR_CAMPAIGN", "12"))
     }),
-    step("sim-long", (Full, Test), "five minutes of further seeds", || {
+    step("sim-long", (Full, Alone), "five minutes of further seeds", || {
         sim::run(&["--from", "1000", "--seconds", "300"])
     }),
-    step("fuzz", (Full, Test), "a few seconds of each fuzz target", || fuzz::run(&[])),
-    step("fuel", (Full, Test), "Instar's count of fuel against wasmtime 48's own", || {
-        let mut test = setup::cargo();
+    step("fuzz", (Full, Alone), "a few seconds of each fuzz target", || fuzz::run(&[])),
+    step("fuel", (Full, Alone), "Instar's count of fuel against wasmtime 48's own", || {
+        let mut test = lints::cargo_for_tests();
         test.args(["test", "--quiet", "--package=instar-runtime", "fuel_of_wasmtime_48"]);
         setup::run(test.env("INSTAR_SEEDS", "3000"))
     }),
-    step("pulley", (Full, Test), "old releases and simulated clusters, interpreted", pulley::test),
-    step("aarch64", (Full, Test), "a cluster with a member on Arm, under QEMU", aarch64::test),
-    step("compat", (Full, Test), "a mixed cluster with the newest release", || {
+    step("pulley", (Full, Alone), "old releases and simulated clusters, interpreted", pulley::test),
+    step("aarch64", (Full, Alone), "a cluster with a member on Arm, under QEMU", aarch64::test),
+    step("compat", (Full, Alone), "a mixed cluster with the newest release", || {
         compat::run(&["--short".to_owned()])
     }),
-    step("robustness", (Full, Test), "etcd's robustness suite", robustness::test),
-    step("kubernetes", (Full, Test), "a Kubernetes control plane", || kubernetes::run(&[])),
-    step("k8s-suites", (Full, Test), "Kubernetes' storage tests, and envtest", kubernetes::suites),
-    step("kubeadm", (Full, Test), "kubeadm and the chart, on a real node", || kubeadm::run(&[])),
-    step("memory", (Full, Test), "Kubernetes' traffic and heavy clients in 512 MiB", || {
+    step("robustness", (Full, Alone), "etcd's robustness suite", robustness::test),
+    step("kubernetes", (Full, Alone), "a Kubernetes control plane", || kubernetes::run(&[])),
+    step("k8s-suites", (Full, Alone), "Kubernetes' storage tests, and envtest", kubernetes::suites),
+    step("kubeadm", (Full, Alone), "kubeadm and the chart, on a real node", || kubeadm::run(&[])),
+    step("memory", (Full, Alone), "Kubernetes' traffic and heavy clients in 512 MiB", || {
         memory(&setup::test_directory())
     }),
     step(
@@ -154,30 +177,15 @@ pub const STEPS: &[Step] = &[
         deny::licenses_and_sources,
     ),
     step("advisories", (Full, Background), "those in INSTAR_ADVISORY_DB", deny::advisories),
-    step("s3", (Full, Test), "the archive on a real S3 server", s3),
-    step("e2e-release", (Full, Test), "all end-to-end tests on the binaries of `install`", || {
+    step("s3", (Full, Alone), "the archive on a real S3 server", s3),
+    step("e2e-release", (Full, Alone), "all end-to-end tests on the binaries of `install`", || {
         setup::run(e2e::on_release_build()?.arg("--include-ignored"))
     }),
 ];
 
-fn cargo(arguments: &[&str]) -> Result<(), String> {
-    setup::run(setup::cargo().args(arguments))
-}
-
-fn clippy(arguments: &[&str]) -> Result<(), String> {
-    cargo(&[&["clippy"], arguments, &["--", "--deny", "warnings"]].concat())
-}
-
 fn format() -> Result<(), String> {
-    cargo(&["fmt", "--all", "--check"])?;
+    setup::run(setup::cargo().args(["fmt", "--all", "--check"]))?;
     library::check_format()
-}
-
-fn lints() -> Result<(), String> {
-    clippy(&["--workspace", "--all-targets"])?;
-    // The glue between the SDK and the host exists only on this target.
-    clippy(&["--package", "instar-sdk", "--target", "wasm32-unknown-unknown"])?;
-    library::lint()
 }
 
 pub fn build() -> Result<(), String> {
@@ -186,7 +194,7 @@ pub fn build() -> Result<(), String> {
 
 /// `cargo test`, with `--OPTION=CRATE` for each crate.
 fn unit_tests(option: &str, crates: &[&str]) -> Command {
-    let mut test = setup::cargo();
+    let mut test = lints::cargo_for_tests();
     test.args(["test", "--no-fail-fast"]);
     test.args(crates.iter().map(|name| format!("--{option}={name}")));
     test
@@ -197,8 +205,12 @@ fn unit_first() -> Result<(), String> {
     setup::run(unit_tests("package", &SMALLEST_CRATES).args(["--", "--quiet"]))
 }
 
-fn other_unit_tests() -> Command {
-    let mut test = unit_tests("exclude", &[&SMALLEST_CRATES[..], &CI_CRATES].concat());
+fn without_page_tests(test: &mut Command) -> Result<(), String> {
+    setup::run(test.args(PAGE_TESTS.map(|name| format!("--skip={name}"))))
+}
+
+fn other_unit_tests(excluded: &[&str]) -> Command {
+    let mut test = unit_tests("exclude", &[&SMALLEST_CRATES, excluded, &CI_CRATES].concat());
     test.args(["--workspace", "--tests", "--", "--quiet", "--skip=e2e::"]);
     test
 }
