@@ -80,6 +80,10 @@ async fn upgrade(
         let goal = rounds.get() + 20;
         until("the client goes on", async || Ok(rounds.get() >= goal)).await
     };
+    let library =
+        format!("active on 3 of 3\n  built on the library {}\n", machines::KV_1_0_VERSION);
+    let listed = Released.ctl(&cluster.members[0])?.succeeds("machine list").await?;
+    let has_newest_library = listed.contains(&library);
     for at in 0..3 {
         *client.lock().await = cluster.client((at + 1) % 3);
         make_leader(cluster, (at + 1) % 3).await?;
@@ -88,19 +92,25 @@ async fn upgrade(
         Current.restart(&mut cluster.members[at]).await?;
     }
     let ctl = Current.ctl(&cluster.members[0])?.in_directory(&ctx.directory.join("totals"));
-    ctl.doctor_says("run `instarctl machine update`").await?;
-    ensure!(ctl.succeeds("machine list").await?.contains("newer ones bring"));
-    ensure!(ctl.run("machine build").await?.stderr.contains("Run `instarctl machine update`"));
+    let is_outdated = ctl.succeeds("machine list").await?.contains("newer ones bring");
+    ensure!(is_outdated != has_newest_library, "the release has listed {listed}");
+    if is_outdated {
+        ctl.doctor_says("run `instarctl machine update`").await?;
+        ensure!(ctl.run("machine build").await?.stderr.contains("Run `instarctl machine update`"));
+    }
     ctl.succeeds("machine update").await?;
-    ctl.fails("machine deploy --skip-tests --yes", "run `instarctl upgrade finalise`").await?;
+    if !release()?.environment.rules().accepts_interface_3 {
+        ctl.fails("machine deploy --skip-tests --yes", "run `instarctl upgrade finalise`").await?;
+    }
     eventually("the upgrade is finalised", async || ctl.succeeds("upgrade finalise").await).await?;
     ctl.fails("machine deploy --built-in --yes", "drops all its rules").await?;
-    let deployed = ctl.succeeds("machine deploy --yes").await?;
-    ensure!(deployed.contains("differences: none"), "{deployed}");
-    progress().await?;
-    let listed = ctl.succeeds("machine finalise").await?;
-    let library =
-        format!("active on 3 of 3\n  built on the library {}\n", machines::KV_1_0_VERSION);
+    if is_outdated {
+        let deployed = ctl.succeeds("machine deploy --yes").await?;
+        ensure!(deployed.contains("differences: none"), "{deployed}");
+        progress().await?;
+        ctl.succeeds("machine finalise").await?;
+    }
+    let listed = ctl.succeeds("machine list").await?;
     ensure!(listed.contains(&library), "{listed}");
     progress().await
 }
