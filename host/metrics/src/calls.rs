@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus::local::LocalHistogram;
 use prometheus::{HistogramVec, IntCounter, IntCounterVec};
 
@@ -139,10 +139,6 @@ struct VersionCalls {
 }
 
 impl ThreadCalls {
-    fn request_seconds(&self) -> MutexGuard<'_, [LocalHistogram; REQUEST_KINDS.len()]> {
-        self.request_seconds.lock()
-    }
-
     fn sent(&self, method: Option<usize>, bytes: usize) {
         add(&self.sent_bytes, bytes as u64);
         if let Some(method) = method {
@@ -217,7 +213,7 @@ impl Calls {
         let mut handled = [0; REQUEST_KINDS.len()];
         let mut errors = 0;
         for thread in &self.threads {
-            thread.request_seconds().iter().for_each(LocalHistogram::flush);
+            thread.request_seconds.lock().iter().for_each(LocalHistogram::flush);
             let methods = thread.methods.iter().zip(&self.table.methods);
             for ((calls, method), kind) in methods.zip(&self.table.request_kinds) {
                 for (code, count) in METHOD_CODES.iter().zip(&calls.handled) {
@@ -311,7 +307,7 @@ impl Call<'_> {
         }
         let kind = self.method.and_then(|number| self.calls.table.request_kinds[number]);
         if let (Some(counts), Some(kind)) = (self.counts, kind) {
-            counts.request_seconds()[kind].observe(took.as_secs_f64());
+            counts.request_seconds.lock()[kind].observe(took.as_secs_f64());
         }
         if let (Some(seconds), Some(number)) = (&self.calls.seconds, self.method) {
             let method = &self.calls.table.methods[number];
@@ -410,7 +406,7 @@ impl Vectors {
         total(&self.sent_bytes, &|thread| &thread.sent_bytes);
         self.set_client_requests(calls);
         for thread in &calls.threads {
-            thread.request_seconds().iter().for_each(LocalHistogram::flush);
+            thread.request_seconds.lock().iter().for_each(LocalHistogram::flush);
         }
     }
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::types::{Proposal, ProposalId};
@@ -22,7 +22,7 @@ impl BackgroundCommands {
     /// Adds a command, and removes those whose proposers no longer wait.
     pub fn add(&self, origin: ProposalId) -> oneshot::Receiver<Duration> {
         let (sender, apply_time) = oneshot::channel();
-        let mut commands = self.commands();
+        let mut commands = self.0.lock();
         commands.retain(|(_, sender)| !sender.is_closed());
         commands.push((origin, sender));
         apply_time
@@ -30,7 +30,7 @@ impl BackgroundCommands {
 
     /// Removes a command that is about to be applied. `None` if it is not background work.
     pub fn take(&self, origin: ProposalId) -> Option<ApplyTimeSender> {
-        let mut commands = self.commands();
+        let mut commands = self.0.lock();
         let position = commands.iter().position(|(id, _)| *id == origin)?;
         Some(commands.swap_remove(position).1)
     }
@@ -38,10 +38,6 @@ impl BackgroundCommands {
     /// How many of these proposals are background work.
     pub fn count(&self, proposals: &[Proposal]) -> usize {
         let is_among = |id: &ProposalId| proposals.iter().any(|it| it.command.origin == *id);
-        self.commands().iter().filter(|(id, _)| is_among(id)).count()
-    }
-
-    fn commands(&self) -> MutexGuard<'_, Vec<(ProposalId, ApplyTimeSender)>> {
-        self.0.lock()
+        self.0.lock().iter().filter(|(id, _)| is_among(id)).count()
     }
 }

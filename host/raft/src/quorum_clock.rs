@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 #[derive(Debug)]
 pub struct QuorumClock(Mutex<Contacts>);
@@ -31,12 +31,12 @@ impl QuorumClock {
 
     /// While the clock is stopped, all time counts as an outage.
     pub fn set_stopped(&self, is_stopped: bool) {
-        self.contacts().is_stopped = is_stopped;
+        self.0.lock().is_stopped = is_stopped;
     }
 
     /// Records that a quorum has responded to this member as its leader.
     pub(super) fn contact(&self, now: Instant, election_timeout: Duration) {
-        let mut contacts = self.contacts();
+        let mut contacts = self.0.lock();
         let gap = now.saturating_duration_since(contacts.last);
         if contacts.is_stopped || gap > (election_timeout / 2).max(contacts.usual_gap * 2) {
             contacts.without_quorum += gap;
@@ -48,15 +48,11 @@ impl QuorumClock {
 
     /// This clock's reading at the monotonic time `now`.
     pub fn at(&self, now: Instant) -> Instant {
-        now - self.contacts().without_quorum
+        now - self.0.lock().without_quorum
     }
 
     pub fn now(&self) -> Instant {
         self.at(Instant::now())
-    }
-
-    fn contacts(&self) -> MutexGuard<'_, Contacts> {
-        self.0.lock()
     }
 }
 

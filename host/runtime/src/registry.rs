@@ -13,7 +13,7 @@ use bytes::Bytes;
 use instar_config::Environment;
 use instar_metrics::{GuestClock, MachineGauge};
 use instar_storage::{View, component_digest};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::engine::compiler::Compiler;
@@ -118,7 +118,7 @@ impl ComponentRegistry {
         if *self.forbidden.lock() == Some(*digest) {
             return None;
         }
-        let machine = self.lock().get(digest).cloned()?;
+        let machine = self.compiled.lock().get(digest).cloned()?;
         Some(machine.in_environment(self.environment()))
     }
 
@@ -133,7 +133,7 @@ impl ComponentRegistry {
             let machine = runtime.load_new(&component)?.in_environment(environment);
             machine.compile().map(|()| machine)
         })?;
-        self.lock().insert(machine.digest(), machine.clone());
+        self.compiled.lock().insert(machine.digest(), machine.clone());
         Ok(machine)
     }
 
@@ -157,7 +157,7 @@ impl ComponentRegistry {
         if *self.forbidden.lock() == Some(machine.digest()) {
             return Err(RuntimeError::Engine("a test forbids it".to_owned()));
         }
-        self.lock().insert(machine.digest(), machine.clone());
+        self.compiled.lock().insert(machine.digest(), machine.clone());
         Ok(machine)
     }
 
@@ -172,7 +172,7 @@ impl ComponentRegistry {
     /// Drops the compiled components for which `keep` returns false.
     pub fn retain(&self, keep: impl Fn(&[u8; 32]) -> bool) {
         let active = self.active().digest();
-        self.lock().retain(|digest, _| *digest == active || keep(digest));
+        self.compiled.lock().retain(|digest, _| *digest == active || keep(digest));
         self.modules.lock().retain(|digest, _| keep(digest));
     }
 
@@ -197,10 +197,6 @@ impl ComponentRegistry {
         let (digest, reader) = (machine.digest(), machine.reader());
         let (environment, clock) = (machine.environment(), GuestClock::default());
         ActiveQuerier { machines: self.clone(), digest, environment, reader, clock }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Machine>> {
-        self.compiled.lock()
     }
 }
 

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use instar_config::logging;
 use instar_node::scheduler::{Tenants, UserKind};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 pub(crate) use self::connection::{Address, ClientConnection};
 use self::unidentified::Unidentified;
@@ -76,7 +76,7 @@ impl Clients {
     }
 
     pub(crate) fn register(&self, address: Address) -> Registered<'_> {
-        let mut open = self.open();
+        let mut open = self.open.lock();
         if self.has_tenants() {
             open.limit_unidentified(self.connections);
         }
@@ -104,7 +104,7 @@ impl Clients {
         let kind = self.tenants.kind_of(user, auth_revision, || users::kind(backend, user))?;
         connection.set_user(user, auth_revision, &kind, self.has_tenants())?;
         if !matches!(kind, UserKind::Unknown) {
-            self.open().unidentified.remove(connection);
+            self.open.lock().unidentified.remove(connection);
         }
         Ok(kind)
     }
@@ -158,7 +158,7 @@ impl Clients {
         let auth_revision = Some(self.read_auth_revision(backend)?);
         if *checked != auth_revision {
             self.has_tenants.store(!users::tenants(backend)?.is_empty(), Ordering::Relaxed);
-            let all = Vec::from_iter(self.open().all.values().map(Arc::downgrade));
+            let all = Vec::from_iter(self.open.lock().all.values().map(Arc::downgrade));
             for connection in all {
                 if let Some(connection) = connection.upgrade() {
                     self.identify_again(backend, &connection)?;
@@ -171,7 +171,7 @@ impl Clients {
             *checked = auth_revision;
         }
         if self.has_tenants() {
-            let mut open = self.open();
+            let mut open = self.open.lock();
             open.unidentified.limit_each_address();
             open.limit_unidentified(self.connections);
         }
@@ -201,15 +201,11 @@ impl Clients {
         }
         Ok(())
     }
-
-    fn open(&self) -> MutexGuard<'_, Open> {
-        self.open.lock()
-    }
 }
 
 impl Drop for Registered<'_> {
     fn drop(&mut self) {
-        let mut open = self.clients.open();
+        let mut open = self.clients.open.lock();
         open.all.remove(&self.connection.number);
         open.unidentified.remove(&self.connection);
     }

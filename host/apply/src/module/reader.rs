@@ -10,7 +10,7 @@ use instar_runtime::{
     StateReader, TouchedKey,
 };
 use instar_storage::Tables;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message;
 use proto::after_prefix;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest};
@@ -104,17 +104,13 @@ pub struct MachineReader<T> {
 }
 
 impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
-    fn querier(&self) -> MutexGuard<'_, Querier> {
-        self.querier.0.lock()
-    }
-
     /// Sends a query. Returns the response and the machine's fuel.
     fn ask_within<R: Message + Default>(
         &self,
         request: &[u8],
         limits: Limits,
     ) -> Result<(R, u64), QueryError> {
-        let (reply, used) = self.querier().query_for_module(
+        let (reply, used) = self.querier.0.lock().query_for_module(
             &self.tables,
             request,
             limits.fuel,
@@ -335,8 +331,11 @@ impl<T: Tables + Send + Sync + 'static> StateReader for MachineReader<T> {
         let request = Kind::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id, keys: true });
         let response: Result<pb::LeaseTimeToLiveResponse, _> = match budget {
             Some(budget) => {
-                let reply =
-                    self.querier().query_alone(&self.tables, &internal_request(request), budget);
+                let reply = self.querier.0.lock().query_alone(
+                    &self.tables,
+                    &internal_request(request),
+                    budget,
+                );
                 reply.and_then(|reply| decode(reply.body))
             }
             None => self.ask(request),

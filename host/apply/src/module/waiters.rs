@@ -13,7 +13,7 @@ use instar_env::Bug;
 use instar_runtime::Outcome;
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{StorageError, Tables, View, Writes};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard};
 
 use super::commands::row_prefix;
@@ -77,13 +77,9 @@ impl Prefixes {
 }
 
 impl Waiters {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
-    }
-
     /// Counts a call that begins to wait, until the result is dropped.
     pub fn arrive<'a>(&'a self, module: &'a str) -> Arrival<'a> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.last_number += 1;
         *state.waiting.entry(module.to_owned()).or_default() += 1;
         Arrival { waiters: self, module, number: state.last_number }
@@ -91,7 +87,7 @@ impl Waiters {
 
     /// The number of a module's calls that wait.
     pub fn waiting(&self, module: &str) -> u64 {
-        self.state().waiting.get(module).copied().unwrap_or(0)
+        self.0.lock().waiting.get(module).copied().unwrap_or(0)
     }
 
     /// A call has one subscription at a time.
@@ -99,7 +95,7 @@ impl Waiters {
         let Arrival { module, number, .. } = *call;
         let own = row_prefix(module);
         let rows: Vec<_> = wait.rows.iter().map(|row| [&own[..], row].concat()).collect();
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let changed = Arc::new(Notify::new());
         wait.keys.iter().for_each(|prefix| state.keys.add(prefix, number));
         rows.iter().for_each(|prefix| state.rows.add(prefix, number));
@@ -111,7 +107,7 @@ impl Waiters {
     /// Waits until all that entered this queue earlier have left it.
     pub async fn queue(&self, name: Fingerprint) -> Place<'_> {
         let queue = {
-            let mut state = self.state();
+            let mut state = self.0.lock();
             let (queue, members) = state.queues.entry(name).or_default();
             *members += 1;
             queue.clone()
@@ -124,7 +120,7 @@ impl Waiters {
 
     /// Remembers that applying this call has told it to wait.
     pub fn note(&self, call: Fingerprint) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.known.len() >= MODULE_WAITING_KINDS {
             state.known.clear();
         }
@@ -132,16 +128,16 @@ impl Waiters {
     }
 
     pub fn knows_any(&self) -> bool {
-        !self.state().known.is_empty()
+        !self.0.lock().known.is_empty()
     }
 
     pub fn knows(&self, call: &Fingerprint) -> bool {
-        self.state().known.contains(call)
+        self.0.lock().known.contains(call)
     }
 
     /// Has every call start again, because the modules or the whole state have changed.
     pub(crate) fn reset(&self) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.known.clear();
         state.subscribed.values().for_each(|changed| changed.notify_one());
     }
@@ -159,7 +155,7 @@ impl Waiters {
         rows: &[Bytes],
         outcomes: &[Outcome],
     ) -> Result<(), StorageError> {
-        let state = self.state();
+        let state = self.0.lock();
         if state.subscribed.is_empty() || Bug::WaitingCallNotWoken.is_planted() {
             return Ok(());
         }
@@ -197,7 +193,7 @@ pub struct Arrival<'a> {
 
 impl Drop for Arrival<'_> {
     fn drop(&mut self) {
-        let mut state = self.waiters.state();
+        let mut state = self.waiters.0.lock();
         let Some(calls) = state.waiting.get_mut(self.module) else { return };
         *calls -= 1;
         if *calls == 0 {
@@ -223,7 +219,7 @@ impl Subscription<'_> {
 
 impl Drop for Subscription<'_> {
     fn drop(&mut self) {
-        let mut state = self.waiters.state();
+        let mut state = self.waiters.0.lock();
         self.keys.iter().for_each(|prefix| state.keys.remove(prefix, self.number));
         self.rows.iter().for_each(|prefix| state.rows.remove(prefix, self.number));
         let subscription = state.subscribed.remove(&self.number);
@@ -240,7 +236,7 @@ pub struct Place<'a> {
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let mut state = self.waiters.state();
+        let mut state = self.waiters.0.lock();
         let Some((_, members)) = state.queues.get_mut(&self.name) else { return };
         *members -= 1;
         if *members == 0 {
@@ -273,7 +269,7 @@ mod tests {
         drop(waiters.subscribe(&call, &wait));
         assert_eq!([waiters.waiting("m"), waiters.waiting("other")], [1, 0]);
         drop(call);
-        let state = waiters.state();
+        let state = waiters.0.lock();
         assert!(state.queues.is_empty() && state.subscribed.is_empty() && state.waiting.is_empty());
         assert!(state.keys.0.is_empty() && state.rows.0.is_empty());
     }

@@ -14,7 +14,7 @@ use instar_raft::types::Command;
 use instar_raft::{Leadership, LogIndices, MemberStatus};
 use instar_runtime::Outcome;
 use instar_storage::{StorageError, TableSpec, View, Views};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::command;
@@ -69,7 +69,7 @@ impl Observer for Lessor {
         if changes.peek().is_none() {
             return;
         }
-        let mut timers = self.timers();
+        let mut timers = self.timers.lock();
         let Some(timers) = timers.as_mut() else { return };
         let now = self.now();
         for change in changes {
@@ -98,10 +98,6 @@ impl Lessor {
             term: watch::Sender::new(0),
             due: Notify::new(),
         }
-    }
-
-    fn timers(&self) -> MutexGuard<'_, Option<Timers>> {
-        self.timers.lock()
     }
 
     /// The current time on a clock that stops while there is no quorum.
@@ -178,7 +174,7 @@ impl Lessor {
         term: u64,
         views: &Views,
     ) -> Result<(), StorageError> {
-        let mut timers = self.timers();
+        let mut timers = self.timers.lock();
         if Bug::LeasesExpireInOutage.is_planted()
             && let Some(timers) = timers.as_mut()
         {
@@ -198,12 +194,12 @@ impl Lessor {
 
     #[cfg(test)]
     pub(super) fn timers_term(&self) -> Option<u64> {
-        self.timers().as_ref().map(|timers| timers.term)
+        self.timers.lock().as_ref().map(|timers| timers.term)
     }
 
     fn end(&self) {
         if !Bug::LeasesExpireInOutage.is_planted() {
-            *self.timers() = None;
+            *self.timers.lock() = None;
         }
         self.term.send_replace(0);
     }
@@ -233,7 +229,7 @@ impl Lessor {
     /// Returns false if nothing was due.
     async fn propose_once(&self, links: &LessorLinks) -> Result<bool, ProposeError> {
         let before = self.now();
-        if !self.timers().as_mut().is_some_and(|timers| timers.has_due(before)) {
+        if !self.timers.lock().as_mut().is_some_and(|timers| timers.has_due(before)) {
             return Ok(false);
         }
         // Elapsed time counts only with a quorum. The quorum's response sets the clock back by any
@@ -245,7 +241,7 @@ impl Lessor {
     }
 
     async fn wait_due(&self) {
-        let next = self.timers().as_ref().and_then(Timers::next);
+        let next = self.timers.lock().as_ref().and_then(Timers::next);
         match next {
             Some(next) => {
                 tokio::select! {
@@ -260,7 +256,7 @@ impl Lessor {
     /// Revokes expired leases. Returns false if there are none.
     async fn expire(&self, now: Instant, links: &LessorLinks) -> Result<bool, ProposeError> {
         let (commands, term) = {
-            let mut timers = self.timers();
+            let mut timers = self.timers.lock();
             let Some(timers) = timers.as_mut() else { return Ok(false) };
             (timers.take_commands(now, tunable!(limits::LEASES_PER_EXPIRY)), timers.term)
         };
@@ -268,7 +264,7 @@ impl Lessor {
         let results = join_all(commands.iter().map(|leases| revoke(leases, term, links))).await;
         let ended = self.now();
         let took = began.elapsed();
-        let mut timers = self.timers();
+        let mut timers = self.timers.lock();
         let Some(timers) = timers.as_mut().filter(|timers| timers.term == term) else {
             return Ok(false);
         };
@@ -301,7 +297,7 @@ impl Lessor {
     /// Checkpoints the leases that are due for it. Returns false if there are none.
     async fn checkpoint(&self, now: Instant, links: &LessorLinks) -> Result<bool, ProposeError> {
         let submitted = {
-            let mut timers = self.timers();
+            let mut timers = self.timers.lock();
             let Some(timers) = timers.as_mut() else { return Ok(false) };
             let due = timers.take_checkpoints(now, limits::LEASES_PER_CHECKPOINT);
             if due.is_empty() {
@@ -373,7 +369,7 @@ impl Lessor {
     ) -> Option<()> {
         cleared.await.ok()?;
         RarePath::LeaseCheckpointCleared.reached();
-        let mut timers = self.timers();
+        let mut timers = self.timers.lock();
         let timers = timers.as_mut().filter(|timers| timers.term == term)?;
         checkpoints.into_iter().for_each(|(id, number)| timers.checkpoint_cleared(id, number));
         Some(())
@@ -399,7 +395,7 @@ impl Lessor {
         let mut checkpointed = Vec::new();
         let mut renewed = 0;
         let now = self.now();
-        let mut timers = self.timers();
+        let mut timers = self.timers.lock();
         let timers = timers.as_mut().filter(|timers| timers.term == term)?;
         for position in open {
             let TtlRequest { id, renew } = requests[*position];

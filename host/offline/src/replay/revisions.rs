@@ -11,7 +11,7 @@ use instar_archive::job::{Listed, Revision, RevisionFilter};
 use instar_archive::{Catalog, Object, Point, Summary};
 use instar_runtime::Outcome;
 use instar_storage::{Tables, View};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::replayer::{ReplayError, Replayer};
 
@@ -70,7 +70,7 @@ fn between(
             }
             Ok(replay.push(entry)?)
         })?;
-        let Collected { revisions, error } = std::mem::take(&mut *collector.lock());
+        let Collected { revisions, error } = std::mem::take(&mut *collector.state.lock());
         if let Some(error) = error {
             return Err(error.into());
         }
@@ -106,10 +106,6 @@ struct Collected {
 }
 
 impl Collector {
-    fn lock(&self) -> MutexGuard<'_, Collected> {
-        self.state.lock()
-    }
-
     fn summarise(&self, view: &View, outcomes: &[Outcome]) -> io::Result<Vec<Revision>> {
         let mut revisions = Vec::<Revision>::new();
         let keys = view.table_named(KEY_TABLE);
@@ -135,8 +131,8 @@ impl Collector {
 impl Observer for Collector {
     fn applied(&self, view: &Arc<View>, outcomes: &[Outcome]) {
         match self.summarise(view, outcomes) {
-            Ok(revisions) => self.lock().revisions.extend(revisions),
-            Err(error) => self.lock().error = Some(error),
+            Ok(revisions) => self.state.lock().revisions.extend(revisions),
+            Err(error) => self.state.lock().error = Some(error),
         }
     }
 }

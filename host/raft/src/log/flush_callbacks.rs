@@ -15,7 +15,7 @@
 use std::io;
 
 use openraft::storage::IOFlushed;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::types::{LogId, TypeConfig};
 
@@ -35,7 +35,7 @@ struct Held {
 impl FlushCallbacks {
     /// Completes all held callbacks, then these with the result of their write.
     pub fn complete(&self, callbacks: Vec<IOFlushed<TypeConfig>>, failure: Option<&str>) {
-        let mut held = self.held();
+        let mut held = self.0.lock();
         held.release();
         for callback in callbacks {
             callback.io_completed(failure.map_or(Ok(()), |reason| Err(io::Error::other(reason))));
@@ -45,7 +45,7 @@ impl FlushCallbacks {
     /// Completes the callbacks of entries from `first_index` on, as soon as a follower has one of
     /// them.
     pub fn complete_after_ack(&self, callbacks: Vec<IOFlushed<TypeConfig>>, first_index: u64) {
-        let mut held = self.held();
+        let mut held = self.0.lock();
         held.callbacks.extend(callbacks);
         if first_index <= held.acknowledged_index {
             held.release();
@@ -54,7 +54,7 @@ impl FlushCallbacks {
 
     /// Records that a follower has persisted the log up to `matching`.
     pub fn acknowledged(&self, matching: Option<LogId>) {
-        let mut held = self.held();
+        let mut held = self.0.lock();
         held.acknowledged_index = held.acknowledged_index.max(matching.map_or(0, |id| id.index));
         held.release();
     }
@@ -62,11 +62,7 @@ impl FlushCallbacks {
     /// Completes all held callbacks. This member may have lost leadership, or its followers, since
     /// the write.
     pub fn release(&self) {
-        self.held().release();
-    }
-
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.0.lock()
+        self.0.lock().release();
     }
 }
 

@@ -35,7 +35,7 @@ use openraft::entry::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::{LogState, OptionalSend, RaftLogReader};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::error::LogError;
 use super::sizes::LogSizes;
@@ -132,19 +132,15 @@ impl LogStore {
         }
     }
 
-    fn tail(&self) -> MutexGuard<'_, Tail> {
-        self.shared.tail.lock()
-    }
-
     /// The highest vote that this member has granted or is about to grant.
     pub fn vote(&self) -> Option<Vote> {
-        self.tail().vote
+        self.shared.tail.lock().vote
     }
 
     /// When the vote for a candidate that has not won yet reached the disk, if `counts` accepts it.
     /// Returns the current time while any such vote is being written.
     pub fn voted_at(&self, counts: impl FnOnce(Vote) -> bool) -> Option<Instant> {
-        let tail = self.tail();
+        let tail = self.shared.tail.lock();
         match tail.vote_write {
             VoteWrite::InFlight => Some(Instant::now()),
             VoteWrite::Stored(at) => tail.vote.is_some_and(counts).then_some(at),
@@ -158,17 +154,17 @@ impl LogStore {
     }
 
     pub fn last_log_id(&self) -> Option<LogId> {
-        self.tail().last
+        self.shared.tail.lock().last
     }
 
     /// Roughly how many bytes the log holds after `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
-        self.tail().sizes.bytes_after(index)
+        self.shared.tail.lock().sizes.bytes_after(index)
     }
 
     /// The last entry to purge so that about `bytes` remain up to `end`. 0 if no more are there.
     pub fn index_before(&self, end: u64, bytes: u64) -> u64 {
-        self.tail().sizes.index_before(end, bytes)
+        self.shared.tail.lock().sizes.index_before(end, bytes)
     }
 
     /// The number of writes that are not on disk yet.
@@ -195,7 +191,8 @@ impl LogStore {
     /// gap is an error, because Raft would count the missing entries as applied.
     fn next_chunk(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(start, end, tunable!(limits::APPEND_REQUEST_BYTES))?;
-        let should_exist = start < end && self.tail().last.is_some_and(|last| start <= last.index);
+        let should_exist =
+            start < end && self.shared.tail.lock().last.is_some_and(|last| start <= last.index);
         if entries.is_empty() && should_exist {
             return Err(LogError::Missing(start).into());
         }
@@ -208,7 +205,7 @@ impl LogStore {
         if start >= end {
             return Ok(Vec::new());
         }
-        let tail = self.tail();
+        let tail = self.shared.tail.lock();
         let tail_start = tail.first_index();
         if start >= tail_start {
             return Ok(tail.read(start, end, max_bytes));
@@ -229,7 +226,7 @@ impl LogStore {
         }
         let next = entries.last().map_or(start, |entry: &Entry| entry.log_id.index + 1);
         if next == tail_start && bytes < max_bytes {
-            entries.extend(self.tail().read(next, end, max_bytes - bytes));
+            entries.extend(self.shared.tail.lock().read(next, end, max_bytes - bytes));
         }
         Ok(entries)
     }
@@ -431,7 +428,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         // A lagging peer must not make this runtime wait for the disk. Only committed entries are
         // read elsewhere, because others may be truncated meanwhile.
         let file_end = {
-            let tail = self.tail();
+            let tail = self.shared.tail.lock();
             end.min(tail.first_index()).min(tail.committed.map_or(0, |last| last.index + 1))
         };
         if start < file_end {
@@ -442,7 +439,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.tail().vote)
+        Ok(self.shared.tail.lock().vote)
     }
 }
 
@@ -450,7 +447,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let tail = self.tail();
+        let tail = self.shared.tail.lock();
         Ok(LogState { last_purged_log_id: tail.last_purged, last_log_id: tail.last })
     }
 
@@ -460,7 +457,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         {
-            let mut tail = self.tail();
+            let mut tail = self.shared.tail.lock();
             let before = tail.set_vote(*vote);
             // This saves two of an election's five sequential fsyncs.
             if vote.committed && before.is_some_and(|before| before.leader_id == vote.leader_id) {
@@ -472,7 +469,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let row = types::vote_to_row(vote);
         self.write_through(|flushed| LogTask::Vote { row, flushed }).await?;
         if !vote.committed {
-            self.tail().vote_write = VoteWrite::Stored(Instant::now());
+            self.shared.tail.lock().vote_write = VoteWrite::Stored(Instant::now());
         }
         Ok(())
     }
@@ -480,13 +477,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// Not worth its own fsync: the commit index is written with the next frame.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
-        self.tail().commit(committed)?;
+        self.shared.tail.lock().commit(committed)?;
         self.shared.writer.note_committed(committed.index, types::log_id_to_row(&committed));
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self.tail().committed)
+        Ok(self.shared.tail.lock().committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -496,7 +493,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let vote = {
-            let mut tail = self.tail();
+            let mut tail = self.shared.tail.lock();
             for entry in &entries {
                 tail.append(entry.clone())?;
             }
@@ -522,7 +519,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if last_log_id < self.last_log_id() {
             RarePath::LogTruncated.reached();
         }
-        self.tail().truncate_after(last_log_id)?;
+        self.shared.tail.lock().truncate_after(last_log_id)?;
         let from = last_log_id.map_or(0, |log_id| log_id.index() + 1);
         self.write_through(|flushed| LogTask::Truncate { from, flushed }).await
     }
@@ -533,7 +530,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Err(LogError::PurgesUnpersisted { through: log_id.index, durable }.into());
         }
         self.shared.status.indices.set_first(log_id.index + 1);
-        self.tail().purge(log_id);
+        self.shared.tail.lock().purge(log_id);
         let row = types::log_id_to_row(&log_id);
         self.shared.writer.send(LogTask::Purge { through: log_id.index, row })
     }

@@ -12,7 +12,6 @@
 use std::time::Duration;
 
 use instar_env::{Monitor, RarePath, tunable};
-use parking_lot::MutexGuard;
 
 use crate::limits;
 
@@ -38,12 +37,12 @@ struct Tasks {
 impl SyncScheduler {
     /// Marks the upcoming entries up to `last_index` as deferrable.
     pub fn expect_deferrable(&self, last_index: u64) {
-        self.tasks().deferrable_index = Some(last_index);
+        self.tasks.lock().deferrable_index = Some(last_index);
     }
 
     /// Makes all queued and expected tasks due.
     pub fn flush_now(&self) {
-        let mut tasks = self.tasks();
+        let mut tasks = self.tasks.lock();
         tasks.deferrable_index = None;
         tasks.due = tasks.sent;
         if tasks.is_lingering {
@@ -54,7 +53,7 @@ impl SyncScheduler {
 
     /// Counts a task and calls `send` to queue it. `last_index` is its last entry, if any.
     pub fn send<T>(&self, last_index: Option<u64>, send: impl FnOnce() -> T) -> T {
-        let mut tasks = self.tasks();
+        let mut tasks = self.tasks.lock();
         tasks.sent += 1;
         let is_expected = last_index.is_some() && last_index <= tasks.deferrable_index;
         if tasks.deferrable_index <= last_index {
@@ -79,20 +78,20 @@ impl SyncScheduler {
 
     /// The number of tasks that are not on disk yet.
     pub fn queued(&self) -> u64 {
-        let tasks = self.tasks();
+        let tasks = self.tasks.lock();
         tasks.sent - tasks.written
     }
 
     /// Whether all tasks are on disk and no deferrable append is expected.
     pub fn is_idle(&self) -> bool {
-        let tasks = self.tasks();
+        let tasks = self.tasks.lock();
         tasks.sent == tasks.written && tasks.deferrable_index.is_none()
     }
 
     /// Called by the writer when it has a task. Returns when a task is due, or after `timeout`.
     pub fn linger(&self, timeout: Duration) {
         let may_wait = |tasks: &mut Tasks| tasks.due <= tasks.written;
-        let mut tasks = self.tasks();
+        let mut tasks = self.tasks.lock();
         if may_wait(&mut tasks) {
             tasks.is_lingering = true;
             RarePath::LogSyncDeferred.reached();
@@ -105,13 +104,9 @@ impl SyncScheduler {
 
     /// Called by the writer after `tasks` more tasks have reached the disk.
     pub fn wrote(&self, tasks: u64) {
-        let mut counts = self.tasks();
+        let mut counts = self.tasks.lock();
         counts.written += tasks;
         assert!(counts.written <= counts.sent, "a task is counted before it is queued");
-    }
-
-    fn tasks(&self) -> MutexGuard<'_, Tasks> {
-        self.tasks.lock()
     }
 }
 
@@ -120,7 +115,7 @@ mod tests {
     use super::*;
 
     fn is_due(scheduler: &SyncScheduler) -> bool {
-        let tasks = scheduler.tasks();
+        let tasks = scheduler.tasks.lock();
         tasks.due > tasks.written
     }
 
@@ -164,7 +159,7 @@ mod tests {
             let scheduler = with_deferred(1);
             std::thread::scope(|scope| {
                 scope.spawn(|| scheduler.linger(Duration::MAX));
-                while !scheduler.tasks().is_lingering {
+                while !scheduler.tasks.lock().is_lingering {
                     std::thread::yield_now();
                 }
                 make_due(&scheduler);

@@ -31,7 +31,7 @@ use instar_env::{Bug, RarePath, tunable};
 use instar_metrics::metrics;
 use instar_storage::{Log, LogBatch};
 use openraft::storage::IOFlushed;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::error::LogError;
 use super::flush_callbacks::FlushCallbacks;
@@ -202,12 +202,6 @@ struct WriterLoop {
     held_back: Option<LogTask>,
 }
 
-impl WriterLoop {
-    fn writer(&self) -> MutexGuard<'_, Writer> {
-        self.writer.lock()
-    }
-}
-
 impl Steps for WriterLoop {
     /// Writes one frame.
     fn step(&mut self) -> ControlFlow<()> {
@@ -226,13 +220,13 @@ impl Steps for WriterLoop {
             self.held_back = frame.add(task);
             count += u64::from(self.held_back.is_none());
         }
-        self.writer().write(frame);
+        self.writer.lock().write(frame);
         self.scheduler.wrote(count);
         ControlFlow::Continue(())
     }
 
     fn finish(self) {
-        self.writer().write_committed();
+        self.writer.lock().write_committed();
     }
 }
 

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt, stream};
 use instar_env::RarePath;
 use openraft::raft::AppendEntriesRequest;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use crate::limits;
@@ -71,14 +71,14 @@ impl LazyReplication {
                 !paced.is_deferrable || end_of(&paced.request) <= paced.request.leader_commit,
                 "a follower may defer only entries that a quorum has persisted"
             );
-            pacer.follower().sent_commit = paced.request.leader_commit;
+            pacer.0.lock().sent_commit = paced.request.leader_commit;
             Some((paced, (pacer, requests)))
         })
     }
 
     /// Records that the follower has persisted the log up to `matching`.
     pub fn acknowledged(&self, matching: Option<LogId>) {
-        let mut follower = self.follower();
+        let mut follower = self.0.lock();
         if matches!(follower.mode, Mode::Probing { end, .. } if end <= matching) {
             follower.mode = Mode::Eager;
         }
@@ -86,26 +86,22 @@ impl LazyReplication {
 
     async fn next(&self, requests: &mut (impl Stream<Item = Request> + Unpin)) -> Option<Paced> {
         loop {
-            if let Some(paced) = self.follower().release() {
+            if let Some(paced) = self.0.lock().release() {
                 return Some(paced);
             }
-            let deadline = self.follower().held.front().map(|(_, deadline)| *deadline);
+            let deadline = self.0.lock().held.front().map(|(_, deadline)| *deadline);
             let request = match deadline {
                 None => Some(requests.next().await?),
                 Some(deadline) => timeout_at(deadline, requests.next()).await.ok().flatten(),
             };
             let Some(request) = request else {
-                self.follower().mode = Mode::Eager;
+                self.0.lock().mode = Mode::Eager;
                 continue;
             };
-            if let Some(request) = self.follower().take(request) {
+            if let Some(request) = self.0.lock().take(request) {
                 return Some(Paced { request, is_deferrable: false });
             }
         }
-    }
-
-    fn follower(&self) -> MutexGuard<'_, Follower> {
-        self.0.lock()
     }
 }
 

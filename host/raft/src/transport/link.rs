@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use instar_config::Url;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use proto::instar::peer as pb;
 
 use super::channel::Channel;
@@ -153,7 +153,7 @@ impl Link {
 
     /// The connection for a purpose, if it is open.
     pub fn channel(&self, purpose: Purpose) -> Option<Channel> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match state.usable(purpose) {
             None if Purpose::TO_LEADER.contains(&purpose) => state.usable_tunnel().cloned(),
             direct => direct.cloned(),
@@ -162,7 +162,7 @@ impl Link {
 
     /// Begins to open the connection for a purpose, or joins the dial in flight.
     pub fn dial(self: &Arc<Self>, purpose: Purpose, callee: Callee) -> Dial {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some((began, dial)) = state.dials.get(&purpose)
             && began.elapsed() < limits::SLOW_PEER_ALLOWANCE
         {
@@ -171,7 +171,7 @@ impl Link {
         let (link, began) = (self.clone(), Instant::now());
         let dial = async move {
             let dialled = link.connect(purpose, callee).await;
-            let mut state = link.state();
+            let mut state = link.state.lock();
             state.dials.retain(|it, dial| (*it, dial.0) != (purpose, began));
             let channel = dialled?.channel;
             state.open.insert(purpose, channel.clone());
@@ -188,7 +188,7 @@ impl Link {
     /// A copy of it may still run at the old ones.
     pub fn check_move(self: &Arc<Self>, urls: &[String], callee: impl FnOnce() -> Callee) {
         let is_former = |channel: &Channel| !is_among(channel.url(), urls);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.open.values().any(is_former) {
             return;
         }
@@ -215,12 +215,12 @@ impl Link {
         let target = Target {
             urls,
             identity: Some(identity),
-            last_route: self.state().last_route.clone(),
+            last_route: self.state.lock().last_route.clone(),
             ping_timeout: purpose.ping_timeout(self.connector.round_trip_timeout()),
             since: Instant::now(),
         };
         let dialled = self.connector.dial(&target).await;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match &dialled {
             Ok(Dialled { route, round_trip, .. }) => {
                 state.last_route = Some(route.clone());
@@ -238,13 +238,13 @@ impl Link {
     /// Makes the next request use a new connection. TCP may take minutes to recover the old one
     /// after an outage.
     pub fn disconnect(&self, purpose: Purpose) {
-        self.state().open.remove(&purpose);
+        self.state.lock().open.remove(&purpose);
     }
 
     /// For each heartbeat from this member: opens the connections that clients will need. Returns
     /// whether that has failed, and there is no tunnel either.
     pub fn follow(self: &Arc<Self>, callee: impl Fn() -> Callee) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_closed = |purpose: &Purpose| state.usable(*purpose).is_none();
         let closed = Vec::from_iter(Purpose::TO_LEADER.into_iter().filter(is_closed));
         if closed.is_empty() {
@@ -266,22 +266,18 @@ impl Link {
 
     /// Returns the error that has made the tunnel necessary.
     pub fn set_tunnel(&self, tunnel: Channel) -> Option<DialError> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.tunnel = Some(tunnel);
         state.reach.failure().map(|failure| failure.error.clone())
     }
 
     /// The time that the last small request took.
     pub fn round_trip(&self) -> Duration {
-        self.state().round_trip.min(self.connector.round_trip_timeout())
+        self.state.lock().round_trip.min(self.connector.round_trip_timeout())
     }
 
     pub fn set_round_trip(&self, round_trip: Duration) {
-        self.state().round_trip = round_trip;
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+        self.state.lock().round_trip = round_trip;
     }
 }
 

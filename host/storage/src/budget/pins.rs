@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Clones share the counts.
 #[derive(Debug, Clone, Default)]
@@ -33,11 +33,11 @@ pub(crate) struct Pin {
 
 impl Pins {
     pub fn note_replaced(&self, bytes: u64) {
-        self.lock().replaced_bytes += bytes;
+        self.0.lock().replaced_bytes += bytes;
     }
 
     pub fn pin(&self) -> Pin {
-        let mut counts = self.lock();
+        let mut counts = self.0.lock();
         let taken_at = counts.replaced_bytes;
         *counts.pins.entry(taken_at).or_default() += 1;
         Pin { pins: self.clone(), taken_at }
@@ -45,33 +45,29 @@ impl Pins {
 
     /// All that was replaced so far, and that no view reads. It never decreases.
     pub fn unpinned_bytes(&self) -> u64 {
-        self.lock().unpinned_bytes()
+        self.0.lock().unpinned_bytes()
     }
 
     /// The number of read transactions that have views.
     pub fn count(&self) -> usize {
-        self.lock().pins.values().sum()
+        self.0.lock().pins.values().sum()
     }
 
     pub fn pinned_bytes(&self) -> u64 {
-        let counts = self.lock();
+        let counts = self.0.lock();
         counts.replaced_bytes - counts.unpinned_bytes()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.0.lock()
     }
 }
 
 impl Pin {
     pub fn bytes(&self) -> u64 {
-        self.pins.lock().replaced_bytes - self.taken_at
+        self.pins.0.lock().replaced_bytes - self.taken_at
     }
 }
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let mut counts = self.pins.lock();
+        let mut counts = self.pins.0.lock();
         if let Some(count @ 2..) = counts.pins.remove(&self.taken_at) {
             counts.pins.insert(self.taken_at, count - 1);
         }

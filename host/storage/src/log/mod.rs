@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use instar_env::{Bug, RarePath, tunable};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use redb::StorageBackend;
 
 pub use self::batch::LogBatch;
@@ -179,7 +179,7 @@ impl Log {
     /// A summary of the current content.
     pub fn state(&self) -> LogState {
         let Meta { vote, committed, purged } = self.meta.clone();
-        LogState { vote, committed, purged, last_index: self.shared.index().last_index() }
+        LogState { vote, committed, purged, last_index: self.shared.index.lock().last_index() }
     }
 
     pub fn budget(&self) -> &DiskBudget {
@@ -214,7 +214,7 @@ impl Log {
     }
 
     fn try_write(&mut self, batch: &LogBatch) -> Result<(), StorageError> {
-        self.shared.index().check(batch.truncate_from, &batch.entries).map_err(corrupt)?;
+        self.shared.index.lock().check(batch.truncate_from, &batch.entries).map_err(corrupt)?;
         let mut frame = std::mem::take(&mut self.buffer);
         frame.clear();
         frame.resize(FRAME_HEAD_BYTES, 0);
@@ -266,7 +266,7 @@ impl Log {
     /// Encodes a segment's first records: the metadata that must survive the reuse of earlier
     /// segments.
     fn encode_start(&self, frame: &mut Vec<u8>) {
-        let next_index = self.shared.index().next_index();
+        let next_index = self.shared.index.lock().next_index();
         let start = Record::Start { next_index };
         std::iter::once(start).chain(self.meta.records()).for_each(|record| record.encode(frame));
     }
@@ -342,7 +342,7 @@ impl Log {
         rows: &[(u64, Row)],
     ) -> Result<(), StorageError> {
         batch.records().for_each(|record| self.meta.note(&record));
-        let mut index = self.shared.index();
+        let mut index = self.shared.index.lock();
         if let Some(from) = batch.truncate_from {
             index.truncate(from);
         }
@@ -379,10 +379,6 @@ fn encode(batch: &LogBatch, frame: &mut Vec<u8>, position: u64) -> Vec<(u64, Row
 }
 
 impl Shared {
-    fn index(&self) -> MutexGuard<'_, Index> {
-        self.index.lock()
-    }
-
     fn read(&self, row: Row) -> Result<Bytes, StorageError> {
         let mut bytes = vec![0; row.bytes as usize];
         self.file.read(row.offset, &mut bytes).map_err(failed)?;
@@ -393,7 +389,7 @@ impl Shared {
 impl LogReader {
     /// Calls `visit` with the index and size of every entry, in order. Writes block meanwhile.
     pub fn visit_sizes(&self, mut visit: impl FnMut(u64, u64)) {
-        self.shared.index().sizes().for_each(|(index, bytes)| visit(index, bytes));
+        self.shared.index.lock().sizes().for_each(|(index, bytes)| visit(index, bytes));
     }
 
     /// Reads the entries of a range, up to about `max_bytes`; at least one if the range has any.
@@ -402,14 +398,14 @@ impl LogReader {
         range: Range<u64>,
         max_bytes: usize,
     ) -> Result<Vec<(u64, Bytes)>, StorageError> {
-        let found = self.shared.index().rows(range, max_bytes);
+        let found = self.shared.index.lock().rows(range, max_bytes);
         let mut rows = Vec::with_capacity(found.len());
         for (index, row) in found {
             match self.shared.read(row) {
                 Ok(bytes) if row.is(&bytes) => rows.push((index, bytes)),
                 // The entry and its predecessors were purged concurrently, and the segment has been
                 // reused or cut off the file.
-                _ if !self.shared.index().has(index) => rows.clear(),
+                _ if !self.shared.index.lock().has(index) => rows.clear(),
                 Ok(_) => {
                     return Err(corrupt(format!(
                         "entry {index} has the wrong checksum; restart the member, which corrects \

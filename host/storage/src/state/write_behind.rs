@@ -178,7 +178,7 @@ impl WriteBehindFile {
 
     /// Executes the queued operations, including syncs, and switches to direct mode.
     pub fn let_through(&self) -> io::Result<()> {
-        let mut queue_state = self.0.lock();
+        let mut queue_state = self.0.queue_state.lock();
         self.0.submit(&mut queue_state);
         for operation in std::mem::take(&mut queue_state.operations) {
             operation.run(&*self.0.file)?;
@@ -192,13 +192,13 @@ impl WriteBehindFile {
     /// Switches to write-behind mode until the file is closed, with a limit for `wait_for_room`.
     pub fn write_behind(&self, queue_bytes: usize) -> io::Result<()> {
         thread::spawn_steps("state-disk", StateWriter(self.0.clone()))?;
-        self.0.lock().mode = Mode::Behind(queue_bytes);
+        self.0.queue_state.lock().mode = Mode::Behind(queue_bytes);
         Ok(())
     }
 
     /// Changes that limit.
     pub fn set_queue_bytes(&self, queue_bytes: usize) {
-        if let Mode::Behind(most) = &mut self.0.lock().mode {
+        if let Mode::Behind(most) = &mut self.0.queue_state.lock().mode {
             *most = queue_bytes;
         }
     }
@@ -206,7 +206,7 @@ impl WriteBehindFile {
     /// Calls `callback` once all operations so far have completed or failed. Callbacks run in order
     /// and under the queue's lock, so they must be quick and must not use the file.
     pub fn when_done(&self, callback: impl FnOnce(io::Result<()>) + Send + 'static) {
-        let mut queue_state = self.0.lock();
+        let mut queue_state = self.0.queue_state.lock();
         self.0.submit(&mut queue_state);
         match queue_state.operations.len() {
             0 => callback(queue_state.check()),
@@ -237,7 +237,7 @@ impl WriteBehindFile {
             }
             is_full
         };
-        let mut queue_state = self.0.lock();
+        let mut queue_state = self.0.queue_state.lock();
         while is_full(&mut queue_state) {
             queue_state =
                 self.0.queue_state.wait_timeout_while(queue_state, LIMIT_INTERVAL, is_full);
@@ -274,7 +274,7 @@ impl WriteBehindFile {
 
     /// Whether the queue has less than half of its room left.
     pub fn is_half_full(&self) -> bool {
-        let mut queue_state = self.0.lock();
+        let mut queue_state = self.0.queue_state.lock();
         let is_half_full =
             matches!(queue_state.mode, Mode::Behind(most) if queue_state.bytes > most / 2);
         if is_half_full {
@@ -285,21 +285,18 @@ impl WriteBehindFile {
 
     /// Whether the background thread has work.
     pub fn is_busy(&self) -> bool {
-        self.0.is_holding.load(Ordering::Acquire) && !self.0.lock().operations.is_empty()
+        self.0.is_holding.load(Ordering::Acquire)
+            && !self.0.queue_state.lock().operations.is_empty()
     }
 }
 
 impl Inner {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue_state.lock()
-    }
-
     /// Locks the queue for a read. Returns `None` if the file can be read directly.
     fn queue_state(&self) -> io::Result<Option<MutexGuard<'_, Queue>>> {
         if !self.is_holding.load(Ordering::Acquire) {
             return Ok(None);
         }
-        let queue_state = self.lock();
+        let queue_state = self.queue_state.lock();
         queue_state.check()?;
         let is_holding = queue_state.mode == Mode::HoldingBack || !queue_state.is_empty();
         Ok(is_holding.then_some(queue_state))
@@ -307,7 +304,7 @@ impl Inner {
 
     /// Locks the queue for a write. Returns `None` if the operation must be executed directly.
     fn queue(&self) -> io::Result<Option<MutexGuard<'_, Queue>>> {
-        let mut queue_state = self.lock();
+        let mut queue_state = self.queue_state.lock();
         match queue_state.mode {
             Mode::HoldingBack => {}
             Mode::Direct => return Ok(None),
@@ -366,7 +363,7 @@ impl Steps for StateWriter {
     fn step(&mut self) -> ControlFlow<()> {
         let inner = &*self.0;
         let is_idle = |queue: &mut Queue| !queue.is_closed && queue.operations.is_empty();
-        let queue_state = inner.queue_state.wait_while(inner.lock(), is_idle);
+        let queue_state = inner.queue_state.wait_while(inner.queue_state.lock(), is_idle);
         let Some(operation) = queue_state.operations.front().cloned() else {
             return ControlFlow::Break(());
         };
@@ -377,7 +374,7 @@ impl Steps for StateWriter {
             _ => operation.run(&*inner.file),
         };
         let bytes = if let Operation::Write(batch) = &operation { batch.bytes() } else { 0 };
-        let mut queue_state = inner.lock();
+        let mut queue_state = inner.queue_state.lock();
         queue_state.finish(done, bytes);
         let is_holding = queue_state.failure.is_some() || !queue_state.is_empty();
         inner.is_holding.store(is_holding, Ordering::Release);
@@ -499,7 +496,7 @@ impl StorageBackend for WriteBehindFile {
 
     /// In write-behind mode, drains the queue and stops the background thread.
     fn close(&self) -> io::Result<()> {
-        let mut queue_state = self.0.lock();
+        let mut queue_state = self.0.queue_state.lock();
         self.0.submit(&mut queue_state);
         queue_state.is_closed = true;
         self.0.queue_state.notify();
