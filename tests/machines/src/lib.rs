@@ -21,7 +21,7 @@ pub const KV_WIT_V1: &[u8] = include_bytes!("../kv-contract-1.wasm");
 pub const ONE_ENTRY_A_CALL: &[u8] = include_bytes!("../kv-one-a-call.wasm");
 
 /// The earlier versions of both schemas, each as the last commit with that version, or its release, builds it.
-const EARLIER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/earlier.tar.xz");
+const EARLIER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/earlier.tar.gz");
 
 /// Writes this tree's state machines to a directory, as `kv-VERSION.wasm`.
 pub fn write_current(directory: &Path) -> io::Result<()> {
@@ -30,10 +30,10 @@ pub fn write_current(directory: &Path) -> io::Result<()> {
     fs::write(directory.join(format!("kv-{KV_1_1_VERSION}.wasm")), KV_1_1)
 }
 
-/// The same for all earlier versions, which scripts may name. Needs `tar` and `xz`.
+/// The same for all earlier versions, which scripts may name.
 pub fn write_earlier(directory: &Path) -> io::Result<()> {
     let mut tar = Command::new("tar");
-    let status = tar.args(["--touch", "-xJf", EARLIER, "-C"]).arg(directory).status()?;
+    let status = tar.args(["--touch", "-xzf", EARLIER, "-C"]).arg(directory).status()?;
     if status.success() {
         Ok(())
     } else {

@@ -9,7 +9,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     machines::write_current(&directory)
         .map_err(|error| format!("{}: {error}", directory.display()))?;
     machines::write_earlier(&directory)
-        .map_err(|error| format!("cannot unpack the earlier versions; install xz: {error}"))?;
+        .map_err(|error| format!("cannot unpack the earlier versions with tar: {error}"))?;
     let files = fs::read_dir(&directory)?.map(|entry| entry.map(|entry| entry.path()));
     let mut files = files.collect::<Result<Vec<_>, _>>()?;
     files.sort();

@@ -143,7 +143,6 @@ async fn activate_and_roll_back(machine: &Ctl, old: &str, new: &str) -> Result<D
 /// The files of `cargo xtask machines`. None that a release has written may be missing.
 pub async fn each_file_holds_the_version_in_its_name(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
-    tests::needs_program!("xz");
     let directory = ctx.directory.join("machines");
     machines::write_current(&directory)?;
     machines::write_earlier(&directory)?;
