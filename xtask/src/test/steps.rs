@@ -1,6 +1,6 @@
 //! The steps of `cargo xtask test`, and their tiers.
 //!
-//! The default tier needs only Rust and a C compiler. CI adds its own tier, and should take at most 50
+//! The default tier needs only Rust and a C compiler. CI adds its own tier, and must stay under 55
 //! minutes from a clean checkout on two cores, so it compiles the server only once.
 
 use std::path::Path;
