@@ -13,6 +13,8 @@ use crate::backup::rows::member_id;
 
 /// The minor versions of etcd 3 that can be taken over.
 const MINOR_VERSIONS: std::ops::RangeInclusive<u32> = 5..=7;
+/// The SHA-256 that follows the pages of a backup.
+const CHECKSUM_BYTES: u64 = 32;
 
 #[derive(Clone, Copy)]
 pub enum Locking {
@@ -83,6 +85,12 @@ impl Database {
         Ok(database)
     }
 
+    /// Whether `snapshot save` wrote the file. A member's own database consists of whole pages.
+    pub fn is_backup(&self) -> Result<bool, MemberError> {
+        let metadata = self.file.metadata().map_err(MemberError::io(&self.path))?;
+        Ok(metadata.len().checked_sub(self.bytes) == Some(CHECKSUM_BYTES))
+    }
+
     fn read_row(&mut self, bucket: &str, key: &[u8], value: &[u8]) -> Result<(), MemberError> {
         let invalid = || {
             let reason = format!("row \"{}\" of bucket {bucket:?} is invalid", key.escape_ascii());
@@ -113,13 +121,12 @@ impl Database {
 
 /// Parses a version such as `3.5.0`, and fails unless it can be taken over.
 pub fn minor_version(version: &str) -> Result<u32, MemberError> {
-    let supported = parse_minor(version).filter(|minor| MINOR_VERSIONS.contains(minor));
-    supported.ok_or_else(|| MemberError::Version(version.escape_debug().to_string()))
-}
-
-/// Whether a version comes before those that can be taken over.
-pub fn is_too_old(version: &str) -> bool {
-    parse_minor(version).is_some_and(|minor| minor < *MINOR_VERSIONS.start())
+    let shown = || version.escape_debug().to_string();
+    match parse_minor(version) {
+        Some(minor) if MINOR_VERSIONS.contains(&minor) => Ok(minor),
+        Some(minor) if minor < *MINOR_VERSIONS.start() => Err(MemberError::OldVersion(shown())),
+        _ => Err(MemberError::Version(shown())),
+    }
 }
 
 fn parse_minor(version: &str) -> Option<u32> {

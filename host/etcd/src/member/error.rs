@@ -13,8 +13,17 @@ pub enum MemberError {
     Io { path: PathBuf, error: io::Error },
     #[error("{0} is in use; stop etcd first")]
     InUse(PathBuf),
-    #[error("{0} has no WAL files of etcd; if etcd ran with --wal-dir, pass the same directory")]
+    /// Until its first `.snap` file, a member with a `--wal-dir` looks like a copy of its database.
+    #[error(
+        "{0} has no WAL files of etcd; if etcd ran with --wal-dir, pass the same directory; if you \
+         have only a copy of the database, restore it with `instarctl snapshot restore --skip-hash-check`"
+    )]
     NoWal(PathBuf),
+    #[error(
+        "{0} is a backup, and there is no WAL; restore it into an empty data directory with \
+         `instarctl snapshot restore`"
+    )]
+    Backup(PathBuf),
     #[error("{path} is damaged ({reason}); {REPLACE}")]
     Damaged { path: PathBuf, reason: String },
     #[error(
@@ -22,6 +31,11 @@ pub enum MemberError {
          one of those versions first, or install a newer Instar"
     )]
     Version(String),
+    #[error(
+        "the data belongs to etcd {0}, and Instar takes over 3.5, 3.6 and 3.7; keep running etcd, \
+         and either upgrade it to 3.5 or move its data with `instarctl migrate`"
+    )]
+    OldVersion(String),
     #[error(
         "etcd's Raft configuration has member {0:x}, and its files have no peer URL for it; start \
          etcd again, and move the data with `instarctl migrate` or a backup instead"

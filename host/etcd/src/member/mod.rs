@@ -106,7 +106,14 @@ impl EtcdMember {
         flags: Flags,
     ) -> Result<Self, MemberError> {
         let applied = database.applied;
-        let log = Log::read(wal, applied)?;
+        // The database of a rehearsal is always a backup, and is not in `snap`.
+        let is_in_snap = database.path.parent() == Some(snap);
+        let log = match Log::read(wal, applied) {
+            Err(MemberError::NoWal(_)) if is_in_snap && database.is_backup()? => {
+                return Err(MemberError::Backup(database.path));
+            }
+            log => log?,
+        };
         let Recovered { members, minor_version, has_v2_keys } =
             recover(snap, &database, &log, flags.max_learners)?;
         let commit_index = log.hard_state.commit.max(applied.index);

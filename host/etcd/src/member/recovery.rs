@@ -16,7 +16,7 @@ use std::path::Path;
 
 use proto::instar::log as pb;
 
-use super::database::{Database, is_too_old, minor_version};
+use super::database::{Database, minor_version};
 use super::error::MemberError;
 use super::log::{CONF_CHANGE, Log};
 use super::members::{ADD_LEARNER, ADD_VOTER, ConfChange, Members};
@@ -47,9 +47,7 @@ pub fn recover(
             return Ok(Recovered { members, minor_version: Some(minor), has_v2_keys: false });
         }
         // The WAL may correct an old version, but the database of a newer one has unknown contents.
-        Some(Err(error)) if !database.version.as_deref().is_some_and(is_too_old) => {
-            return Err(error);
-        }
+        Some(Err(error @ MemberError::Version(_))) => return Err(error),
         _ => {}
     }
     let applied = database.applied.index;

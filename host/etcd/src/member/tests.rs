@@ -399,7 +399,30 @@ fn unknown_version_request_and_running_etcd_are_refused() {
     directory.entry(2, 1, InternalRaftRequest { auth_user_add: Some(add), ..Default::default() });
     assert!(directory.refusal().contains("hashes differently"));
     directory.database("db", 2, 0, "3.4.0");
-    assert!(directory.refusal().contains("belongs to etcd 3.4.0"));
+    let refusal = directory.refusal();
+    assert!(refusal.contains("belongs to etcd 3.4.0"), "{refusal}");
+    assert!(refusal.contains("instarctl migrate") && !refusal.contains("newer Instar"));
+}
+
+#[test]
+fn backup_without_a_wal_is_told_apart_from_a_member_whose_wal_is_elsewhere() {
+    let (directory, scratch) = (Directory::new(2, 0), tempfile::tempdir().unwrap());
+    let (snap, wal) = (directory.root.path(), directory.root.path().join("wal"));
+    let refusal = || EtcdMember::read(snap, &wal, FLAGS).err().unwrap().to_string();
+    assert!(refusal().contains("if etcd ran with --wal-dir"), "{}", refusal());
+
+    let of_etcd: &[u8] = include_bytes!("../../../../bolt/corpus/etcd-3.5.36.db");
+    let of_instar: &[u8] = include_bytes!("../../../../bolt/corpus/instar-history.db");
+    fs::write(scratch.path().join("db"), of_etcd).unwrap();
+    let rehearsed = EtcdMember::read_unlocked(scratch.path(), snap, &wal, FLAGS);
+    assert!(matches!(rehearsed, Err(MemberError::NoWal(_))));
+
+    for backup in [of_etcd, of_instar] {
+        fs::write(snap.join("db"), backup).unwrap();
+        let refusal = refusal();
+        assert!(refusal.contains("`instarctl snapshot restore`"), "{refusal}");
+        assert!(!refusal.contains("--wal-dir"), "{refusal}");
+    }
 }
 
 #[test]
