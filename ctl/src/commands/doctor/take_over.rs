@@ -87,13 +87,16 @@ pub async fn check(
     let cluster_id = statuses.iter().find_map(|status| Some(status.header.as_ref()?.cluster_id));
     found.extend(count_of_files(directory, wal, cluster_id, &count, &reports));
     found.extend(obstacles(&statuses));
-    found.extend(majority(&count, members));
-    if let Some(client) = client {
-        let mut urls = members.iter().flat_map(|member| &member.client_ur_ls);
-        let uses_tls = urls.any(|url| servers.settings.is_secure(url));
-        client.restart_timeout(servers.invocation.duration("command-timeout"));
-        let is_enabled = has_authentication(client).await;
-        found.extend(authentication(is_enabled, uses_tls));
+    // Otherwise the next step would stop etcd for a take-over that is then refused.
+    if statuses.iter().all(|status| is_supported(&status.version)) {
+        found.extend(majority(&count, members));
+        if let Some(client) = client {
+            let mut urls = members.iter().flat_map(|member| &member.client_ur_ls);
+            let uses_tls = urls.any(|url| servers.settings.is_secure(url));
+            client.restart_timeout(servers.invocation.duration("command-timeout"));
+            let is_enabled = has_authentication(client).await;
+            found.extend(authentication(is_enabled, uses_tls));
+        }
     }
     let in_use = statuses.iter().map(|status| status.db_size_in_use).max().unwrap_or(0);
     let in_use = u64::try_from(in_use).unwrap_or(0);
@@ -253,6 +256,10 @@ fn release(version: &str) -> Option<(u64, u64)> {
     Some((numbers.next()??, numbers.next()??))
 }
 
+fn is_supported(version: &str) -> bool {
+    release(version).is_some_and(|release| RELEASES.contains(&release))
+}
+
 /// Reports a member that still has to follow the majority.
 fn left_behind((member, found): &Surveyed<'_>) -> Option<Finding> {
     let name = label(member);
@@ -271,8 +278,14 @@ fn left_behind((member, found): &Surveyed<'_>) -> Option<Finding> {
 
 fn runs_etcd(member: &pb::Member, version: &str) -> Finding {
     let summary = format!("take-over: {} runs etcd {version}{}", label(member), role(member));
-    if release(version).is_some_and(|release| RELEASES.contains(&release)) {
+    if is_supported(version) {
         Finding::Ok(summary)
+    } else if release(version).is_some_and(|release| release < *RELEASES.start()) {
+        Finding::Problem(
+            summary,
+            "Instar reads the files of etcd 3.5 to 3.7: upgrade to 3.5 first, or use \
+             `instarctl migrate`",
+        )
     } else {
         Finding::Problem(
             summary,

@@ -76,6 +76,28 @@ pub async fn compare(
     new_cluster: &Client,
     revision: i64,
 ) -> Result<(), Failure> {
+    match compare_hashes(old_cluster, new_cluster, revision).await {
+        Err(failure) if failure.cause == Cause::Compacted => {}
+        result => return result,
+    }
+    // etcd 3.4 and early releases of 3.5 do not hash the revision of their last compaction, where an idle
+    // cluster stays. They do serve its keys, and have no older history. After a later compaction, this fails too.
+    if has_same_keys(old_cluster, new_cluster, revision).await? {
+        compact(new_cluster, revision).await
+    } else {
+        Err(diverged(format!("the keys differ at revision {revision}")))
+    }
+}
+
+fn diverged(message: String) -> Failure {
+    Failure::error(message).with_hint(format!("the clusters have diverged: {START_OVER}"))
+}
+
+async fn compare_hashes(
+    old_cluster: &Client,
+    new_cluster: &Client,
+    revision: i64,
+) -> Result<(), Failure> {
     let hash = async |client: &Client| {
         rpc!(client, Read, maintenance.hash_kv(pb::HashKvRequest { revision }))
     };
@@ -101,9 +123,7 @@ pub async fn compare(
         Ok(())
     } else {
         let (from, to) = (old.hash, new.hash);
-        let message = format!("HashKV differs at revision {revision}: {from} and {to}");
-        let hint = format!("the clusters have diverged: {START_OVER}");
-        Err(Failure::error(message).with_hint(hint))
+        Err(diverged(format!("HashKV differs at revision {revision}: {from} and {to}")))
     }
 }
 

@@ -117,7 +117,7 @@ async fn follow(
     }
     let is_etcd = modules(new).await?.is_none();
     let users = if invocation.flag("follow-auth") {
-        Users::Followed(UserMirror::new(old, new))
+        Users::Followed(UserMirror::new(old, new).await?)
     } else if invocation.flag("drop-auth") {
         Users::Dropped
     } else {

@@ -59,6 +59,14 @@ impl Migration<'_> {
         }
     }
 
+    /// A snapshot of etcd 3.4 every second would keep that cluster busy.
+    async fn poll_users(&self) -> Result<(), Failure> {
+        match &self.users {
+            Users::Followed(users) if users.has_recent_snapshot(self.verify_every) => Ok(()),
+            _ => self.sync_users().await,
+        }
+    }
+
     /// Reports progress, and returns when the clients can be switched over. Without
     /// `--until-level`, the operator decides when.
     pub async fn supervise(&self, until_synced: bool) -> Result<(), Failure> {
@@ -82,7 +90,7 @@ impl Migration<'_> {
         )?;
         tokio::select! {
             result = self.until_switched(interrupts) => result,
-            never = poll("users", async || self.sync_users().await) => match never {},
+            never = poll("users", async || self.poll_users().await) => match never {},
         }
     }
 

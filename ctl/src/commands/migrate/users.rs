@@ -1,9 +1,12 @@
 //! Mirrors users, roles and whether authentication is on. Their changes make no revision.
 //!
 //! Only a snapshot has the hashes of the passwords, so one is read whenever the auth revision has changed.
+//! etcd 3.4 has no AuthStatus call, so there a snapshot is also the only source of that revision.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,6 +18,7 @@ use tokio::sync::Mutex;
 use crate::client::Client;
 use crate::commands::rpc;
 use crate::commands::snapshot::save::download;
+use crate::commands::support::revisions;
 use crate::failure::Failure;
 use crate::output::line;
 
@@ -30,6 +34,8 @@ pub struct UserMirror<'a> {
     new: &'a Client,
     /// The statuses of both clusters when they last agreed.
     agreed: Mutex<Option<[Status; 2]>>,
+    /// When the old cluster's status was last read from a snapshot.
+    last_snapshot: Cell<Option<Instant>>,
 }
 
 /// Whether authentication is on, and the auth revision.
@@ -42,13 +48,32 @@ struct Accounts {
 }
 
 impl<'a> UserMirror<'a> {
-    pub fn new(old: &'a Client, new: &'a Client) -> Self {
-        Self { old, new, agreed: Mutex::default() }
+    pub async fn new(old: &'a Client, new: &'a Client) -> Result<Self, Failure> {
+        // etcd 3.4 ignores the hash in a request, and would give each user the empty password.
+        if reported_status(new).await?.is_none() {
+            let message = "--follow-auth cannot copy passwords to etcd 3.4";
+            let hint = "run etcd 3.5 or later on the new cluster, or omit --follow-auth";
+            return Err(Failure::error(message).with_hint(hint));
+        }
+        Ok(Self { old, new, agreed: Mutex::default(), last_snapshot: Cell::default() })
+    }
+
+    /// Whether the old cluster's status takes a snapshot, and the last one is younger than `age`.
+    pub fn has_recent_snapshot(&self, age: Duration) -> bool {
+        self.last_snapshot.get().is_some_and(|it| it.elapsed() < age)
+    }
+
+    async fn old_status(&self) -> Result<Status, Failure> {
+        if let Some(status) = reported_status(self.old).await? {
+            return Ok(status);
+        }
+        self.last_snapshot.set(Some(Instant::now()));
+        stored_status(self.old).await
     }
 
     /// For a new cluster that was just restored, an equal auth revision means equal users.
     pub async fn note_restored(&self) -> Result<(), Failure> {
-        let old = status(self.old).await?;
+        let old = self.old_status().await?;
         if old == status(self.new).await? {
             *self.agreed.lock().await = Some([old; 2]);
         }
@@ -57,7 +82,7 @@ impl<'a> UserMirror<'a> {
 
     pub async fn sync(&self) -> Result<(), Failure> {
         let mut agreed = self.agreed.lock().await;
-        let [old, new] = [status(self.old).await?, status(self.new).await?];
+        let [old, new] = [self.old_status().await?, status(self.new).await?];
         // If the old cluster has never had users, those of the new one are the operator's.
         if *agreed == Some([old, new]) || old.1 <= 1 {
             return Ok(());
@@ -184,16 +209,22 @@ impl Accounts {
         if auth_revision <= 1 {
             return Ok(Self::default());
         }
-        let saved = async {
-            let mut file = tempfile::tempfile()?;
-            download(client, &mut file).await.map(|_| file)
-        };
-        let file = saved.await.map_err(|failure: Failure| {
-            failure.map(|why| format!("cannot save a snapshot in $TMPDIR to read its users: {why}"))
-        })?;
-        let database = bolt::Database::open(file).map_err(unreadable)?;
+        let database = snapshot(client).await?;
         Ok(Self { users: rows(&database, b"authUsers")?, roles: rows(&database, b"authRoles")? })
     }
+}
+
+async fn snapshot(client: &Client) -> Result<bolt::Database<File>, Failure> {
+    // etcd sends the database of the member, which may lag.
+    revisions::current(client).await?;
+    let saved = async {
+        let mut file = tempfile::tempfile()?;
+        download(client, &mut file).await.map(|_| file)
+    };
+    let file = saved.await.map_err(|failure: Failure| {
+        failure.map(|why| format!("cannot save a snapshot in $TMPDIR to read its users: {why}"))
+    })?;
+    bolt::Database::open(file).map_err(unreadable)
 }
 
 fn rows<M: Message + Default>(
@@ -218,10 +249,52 @@ fn unreadable(error: impl std::fmt::Display) -> Failure {
 
 /// Judges by the auth revisions, and by whether authentication is on.
 pub async fn have_changed(old: &Client, new: &Client) -> Result<bool, Failure> {
+    if let (Some(old), Some(new)) = (reported_status(old).await?, reported_status(new).await?) {
+        return Ok(old != new);
+    }
+    // The clients are stopped, so this avoids a snapshot. Authentication cannot be on without a user.
+    if !has_accounts(old).await? && !has_accounts(new).await? {
+        return Ok(false);
+    }
     Ok(status(old).await? != status(new).await?)
 }
 
+async fn has_accounts(client: &Client) -> Result<bool, Failure> {
+    let users = rpc!(client, Read, auth.user_list(pb::AuthUserListRequest {}))?.users;
+    let roles = rpc!(client, Read, auth.role_list(pb::AuthRoleListRequest {}))?.roles;
+    Ok(!users.is_empty() || !roles.is_empty())
+}
+
 async fn status(client: &Client) -> Result<Status, Failure> {
-    let status = rpc!(client, Read, auth.auth_status(pb::AuthStatusRequest {}))?;
-    Ok((status.enabled, status.auth_revision))
+    match reported_status(client).await? {
+        Some(status) => Ok(status),
+        None => stored_status(client).await,
+    }
+}
+
+/// `None` for etcd 3.4.
+async fn reported_status(client: &Client) -> Result<Option<Status>, Failure> {
+    match rpc!(client, Read, auth.auth_status(pb::AuthStatusRequest {})) {
+        Ok(status) => Ok(Some((status.enabled, status.auth_revision))),
+        Err(failure) if failure.is_unimplemented() => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+async fn stored_status(client: &Client) -> Result<Status, Failure> {
+    let database = snapshot(client).await?;
+    let mut is_enabled = false;
+    let mut auth_revision = 1;
+    if let Some(mut rows) = database.rows(b"auth").map_err(unreadable)? {
+        while let Some((key, value)) = rows.next().map_err(unreadable)? {
+            match key {
+                b"authEnabled" => is_enabled = value != [0],
+                b"authRevision" => {
+                    auth_revision = u64::from_be_bytes(value.try_into().map_err(unreadable)?);
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok((is_enabled, auth_revision))
 }
