@@ -55,6 +55,8 @@ causes! {
         "`module logs` shows the location and message of the panic";
     ModuleOutOfBounds ["instar: the module *: wasm trap: out of bounds memory access"] =>
         "deep recursion or large arrays may have overflowed the module's 128 KiB stack";
+    /// A put under a mount is a call, which cannot have a lease. Their number is checked first.
+    UnderMount(InvalidArgument) ["*a put under a mount calls a module*", "*a transaction can make at most * calls"];
     NoModuleService(Unimplemented) ["*service instar.v1.Module*"];
     UnknownProcedure(Unimplemented) ["there is no procedure *", "there is no such procedure *",
         "there is no query *", "*version 1 of the module interface*"];

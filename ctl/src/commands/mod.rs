@@ -9,6 +9,7 @@ pub mod concurrency;
 pub mod console;
 pub mod doctor;
 pub mod history;
+pub mod key_file;
 pub mod kv;
 pub mod lease;
 pub mod machine;

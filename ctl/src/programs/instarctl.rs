@@ -7,7 +7,8 @@ use super::tenant::TENANT;
 use super::{etcdctl, etcdutl};
 use crate::command_line::{Command, Kind, flag};
 use crate::commands::cluster::upgrade;
-use crate::commands::kv::definitions::{DEL, DEL_FLAGS};
+use crate::commands::key_file::{export, import};
+use crate::commands::kv::definitions::{DEL, DEL_FLAGS, KV};
 use crate::commands::{console, doctor, migrate, rehearse, top};
 
 pub static ROOT: Command =
@@ -27,6 +28,41 @@ pub static ROOT: Command =
 const DEFRAG: Command = etcdctl::DEFRAG.flags(&[etcdutl::DATA_DIR]);
 
 const HASHKV: Command = etcdutl::HASHKV.group(etcdctl::MAINTENANCE);
+
+const EXPORT: Command = Command::new(
+    "export",
+    "[options] <prefix> [file]",
+    "Writes the keys with a prefix, at one revision, as lines of JSON",
+)
+.group(KV)
+.examples(&[
+    ("instarctl export /app/ app.jsonl", "write the keys under /app/ to a file"),
+    ("instarctl export '' --rev 4711", "print all keys as they were at that revision"),
+])
+.flags(&[flag("rev", Kind::Integer, "", "read at this revision")])
+.takes_bytes()
+.run(|invocation| Box::pin(export::run(invocation)));
+
+const IMPORT: Command = Command::new(
+    "import",
+    "[options] <file>",
+    "Writes the keys from a file of `export` or of `get -w json`; - is standard input",
+)
+.group(KV)
+.examples(&[
+    ("instarctl import app.jsonl --dry-run", "check the file, and list what would be written"),
+    ("instarctl import app.jsonl --dest-prefix /copy/", "write its keys under another prefix"),
+])
+.flags(&[
+    flag("dest-prefix", Kind::Text, "", "replace the prefix of each key with this one"),
+    flag("prefix", Kind::Text, "", "the prefix to replace, if it is not that of the export"),
+    flag("overwrite", Kind::Bool, "", "overwrite keys that exist with another value"),
+    flag("keep-existing", Kind::Bool, "", "keep such keys, and import the others"),
+    flag("drop-leases", Kind::Bool, "", "also import keys that had a lease; they never expire"),
+    flag("dry-run", Kind::Bool, "", "list what would be written, and write nothing"),
+])
+.takes_bytes()
+.run(|invocation| Box::pin(import::run(invocation)));
 
 const MIGRATE: Command = Command::new(
     "migrate",
@@ -148,9 +184,9 @@ const UPGRADE: Command =
             .run(|invocation| Box::pin(upgrade::finalise(invocation))),
         ]);
 
-static ALL: [Command; etcdctl::COMMANDS + 13] = {
+static ALL: [Command; etcdctl::COMMANDS + 15] = {
     let commands = etcdctl::commands(DEL.flags(DEL_FLAGS), DEFRAG);
-    let mut all = [HASHKV; etcdctl::COMMANDS + 13];
+    let mut all = [HASHKV; etcdctl::COMMANDS + 15];
     all[etcdctl::COMMANDS + 1] = MIGRATE;
     all[etcdctl::COMMANDS + 2] = DOCTOR;
     all[etcdctl::COMMANDS + 3] = MACHINE;
@@ -163,6 +199,8 @@ static ALL: [Command; etcdctl::COMMANDS + 13] = {
     all[etcdctl::COMMANDS + 10] = CONSOLE;
     all[etcdctl::COMMANDS + 11] = TENANT;
     all[etcdctl::COMMANDS + 12] = REHEARSE;
+    all[etcdctl::COMMANDS + 13] = EXPORT;
+    all[etcdctl::COMMANDS + 14] = IMPORT;
     let mut at = 0;
     while at < commands.len() {
         all[at] = commands[at];

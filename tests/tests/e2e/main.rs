@@ -26,6 +26,7 @@ mod full_disks;
 mod gateway;
 mod hosts;
 mod invalid_requests;
+mod key_files;
 mod kubernetes;
 mod large_writes;
 mod late_writes;
@@ -348,6 +349,7 @@ fn main() -> ExitCode {
         damage::CASES,
         faults::CASES,
         hosts::CASES,
+        key_files::CASES,
         load::CASES,
         diagnosis::CASES,
         lost_disks::CASES,

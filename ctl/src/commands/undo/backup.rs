@@ -13,9 +13,9 @@ use instar_storage::{AppliedState, State, TableId, TableKind, TableSpec, Tables,
 use prost::Message;
 use proto::mvccpb::KeyValue;
 
-use super::change::no_room;
 use crate::commands::snapshot::file;
 use crate::commands::support::past_events::Span;
+use crate::commands::support::spool::no_room;
 use crate::failure::Failure;
 
 const TABLE: TableId = 1;

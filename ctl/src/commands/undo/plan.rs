@@ -6,10 +6,11 @@ use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
 
-use super::change::{Change, Changes, Spool};
+use super::change::{Change, Changes};
 use super::report::{Report, Skip};
 use crate::client::Client;
 use crate::commands::rpc;
+use crate::commands::support::spool::Spool;
 use crate::failure::Failure;
 
 /// The leases whose existence is remembered.
@@ -28,7 +29,7 @@ pub struct Plan<'a> {
     /// The most operations in a transaction.
     pub batch_keys: usize,
     wanted: Wanted,
-    changes: Spool,
+    changes: Spool<Change>,
     leases: HashMap<i64, bool>,
 }
 

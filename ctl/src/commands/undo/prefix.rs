@@ -4,24 +4,14 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use prost::Message;
-use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
-use tonic::Code;
 
 use super::backup::BackupKeys;
 use super::plan::Plan;
-use crate::client::{Client, Retry};
+use crate::client::Client;
 use crate::commands::support::past_events::Span;
+use crate::commands::support::reads::{PAGE_BYTES, Pager, span_after};
 use crate::failure::Failure;
-
-/// The size that a page should have, and the size from which it is refused and read in parts.
-const PAGE_BYTES: usize = 8 << 20;
-const PAGE_BYTES_MAX: usize = 64 << 20;
-/// For each page, etcd counts all remaining keys, so pages must be long.
-const PAGE_KEYS_MAX: usize = 20_000;
-const FIRST_PAGE_KEYS: usize = 64;
-const PAGE_GROWTH: usize = 8;
 
 pub enum Source {
     /// 0 is the latest revision, read again for each page. The guards make that safe.
@@ -69,12 +59,12 @@ struct Cursor<'a> {
     /// The keys after the page, if there are any.
     rest: Option<Span>,
     page: VecDeque<KeyValue>,
-    page_keys: usize,
+    pager: Pager,
 }
 
 impl<'a> Cursor<'a> {
     fn new(source: &'a Source, span: &Span) -> Self {
-        Self { source, rest: Some(span.clone()), page: VecDeque::new(), page_keys: FIRST_PAGE_KEYS }
+        Self { source, rest: Some(span.clone()), page: VecDeque::new(), pager: Pager::default() }
     }
 
     /// The next key.
@@ -83,11 +73,13 @@ impl<'a> Cursor<'a> {
             && let Some(span) = self.rest.take()
         {
             let (page, has_more) = match self.source {
-                Source::Revision(revision) => self.read(client, &span, *revision).await?,
+                Source::Revision(revision) => {
+                    let page = self.pager.read(client, &span, *revision).await?;
+                    (page.kvs, page.more)
+                }
                 Source::Backup(keys) => keys.page(&span, PAGE_BYTES)?,
             };
-            let last = if has_more { page.last() } else { None };
-            self.rest = last.map(|last| ([&last.key[..], b"\0"].concat().into(), span.1));
+            self.rest = span_after(span, &page, has_more);
             self.page = page.into();
         }
         Ok(self.page.front().map(|pair| pair.key.clone()))
@@ -95,37 +87,5 @@ impl<'a> Cursor<'a> {
 
     fn pop_if(&mut self, is_next: bool) -> Option<KeyValue> {
         self.page.pop_front_if(|_| is_next)
-    }
-
-    async fn read(
-        &mut self,
-        client: &Client,
-        (key, range_end): &Span,
-        revision: i64,
-    ) -> Result<(Vec<KeyValue>, bool), Failure> {
-        loop {
-            let key = key.clone();
-            let range_end = range_end.clone();
-            let limit = self.page_keys as i64;
-            let request =
-                pb::RangeRequest { key, range_end, limit, revision, ..Default::default() };
-            let response = client.call(Retry::Read, |connection| {
-                let mut service = client.kv(connection).max_decoding_message_size(PAGE_BYTES_MAX);
-                let request = request.clone();
-                async move { service.range(request).await }
-            });
-            match response.await {
-                Err(it) if it.grpc_code == Some(Code::ResourceExhausted) && self.page_keys > 1 => {
-                    self.page_keys = self.page_keys.div_ceil(PAGE_GROWTH);
-                }
-                Err(failure) => return Err(failure),
-                Ok(page) => {
-                    let fitting = PAGE_BYTES * page.kvs.len() / page.encoded_len().max(1);
-                    self.page_keys =
-                        fitting.clamp(1, PAGE_KEYS_MAX.min(self.page_keys * PAGE_GROWTH));
-                    return Ok((page.kvs, page.more));
-                }
-            }
-        }
     }
 }

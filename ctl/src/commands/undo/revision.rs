@@ -6,11 +6,13 @@ use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
 
-use super::change::{Change, Spool, get, pairs};
+use super::change::Change;
 use super::plan::Plan;
 use crate::client::Client;
 use crate::commands::rpc;
 use crate::commands::support::past_events::{self, End, Span, check_revision};
+use crate::commands::support::reads::{get, pairs};
+use crate::commands::support::spool::Spool;
 use crate::failure::{Cause, Failure};
 
 /// The size of the keys that are compared with the later history at once.

@@ -5,10 +5,11 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 
-use super::change::{Change, Changes, get, pairs};
+use super::change::{Change, Changes};
 use super::report::{Report, Skip};
 use crate::client::Client;
 use crate::commands::rpc;
+use crate::commands::support::reads::{get, pairs};
 use crate::failure::{Cause, Failure};
 
 pub async fn all(

@@ -28,12 +28,13 @@ macro_rules! page {
     };
 }
 
-const PAGES: [(&str, &str); 12] = [
+const PAGES: [(&str, &str); 13] = [
     page!("README.md"),
     page!("CONTRIBUTING.md"),
     page!("docs/archive.md"),
     page!("docs/backup.md"),
     page!("docs/deployment.md"),
+    page!("docs/export.md"),
     page!("docs/operations.md"),
     page!("docs/overload.md"),
     page!("docs/security.md"),

@@ -1,0 +1,82 @@
+//! Where an export goes. A regular file is replaced only by a whole export that is on disk.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use instar_archive::envelope::has_private_key;
+use tempfile::NamedTempFile;
+
+use crate::failure::Failure;
+use crate::go;
+use crate::output::write_out;
+
+pub enum Destination {
+    Stdout,
+    /// A pipe or a device, which a rename would destroy.
+    Special {
+        file: File,
+        path: PathBuf,
+    },
+    /// Dropping `part` removes it.
+    Regular {
+        part: NamedTempFile,
+        path: PathBuf,
+    },
+}
+
+fn failed(path: &Path, error: &io::Error) -> Failure {
+    Failure::error(format!("cannot write {}: {}", path.display(), go::io_error(error)))
+}
+
+impl Destination {
+    pub fn open(name: &str) -> Result<Self, Failure> {
+        if name == "-" {
+            return Ok(Self::Stdout);
+        }
+        if has_private_key(name.as_ref()) {
+            let message = format!("{name} has a private key, so it is not replaced");
+            return Err(Failure::arguments(message));
+        }
+        Self::open_path(name.as_ref()).map_err(|error| failed(name.as_ref(), &error))
+    }
+
+    fn open_path(path: &Path) -> io::Result<Self> {
+        let earlier = match fs::metadata(path) {
+            Ok(metadata) if metadata.is_file() => Some(metadata),
+            Ok(_) => {
+                let file = File::options().write(true).open(path)?;
+                return Ok(Self::Special { file, path: path.to_owned() });
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(error),
+        };
+        // A symbolic link stays, and its target is replaced.
+        let path = if earlier.is_some() { fs::canonicalize(path)? } else { path.to_owned() };
+        let directory = path.parent().ok_or(io::ErrorKind::NotFound)?;
+        // `tempfile` would report a missing directory with the name of the part.
+        fs::metadata(Path::new(".").join(directory))?;
+        // Only its owner can read it.
+        let part =
+            tempfile::Builder::new().prefix("export-").suffix(".part").tempfile_in(directory)?;
+        if let Some(earlier) = earlier {
+            part.as_file().set_permissions(earlier.permissions())?;
+        }
+        Ok(Self::Regular { part, path })
+    }
+
+    pub fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        let (file, path) = match self {
+            Self::Stdout => return write_out(bytes),
+            Self::Special { file, path } => (file, path),
+            Self::Regular { part, path } => (part.as_file_mut(), path),
+        };
+        file.write_all(bytes).map_err(|error| failed(path, &error))
+    }
+
+    pub fn finish(self) -> Result<(), Failure> {
+        let Self::Regular { part, path } = self else { return Ok(()) };
+        part.as_file().sync_all().map_err(|error| failed(&path, &error))?;
+        part.persist(&path).map(drop).map_err(|error| failed(&path, &error.error))
+    }
+}
