@@ -16,6 +16,8 @@ pub const INVALID_INPUT: i32 = 3;
 pub const BAD_FEATURE: i32 = 4;
 pub const INTERRUPTED: i32 = 5;
 pub const BAD_ARGUMENTS: i32 = 128;
+/// For `lock --stop-on-loss`, which also exits with its command's code. Few commands use this one.
+pub const LOCK_LOST: i32 = 122;
 
 /// A failed command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, thiserror::Error)]

@@ -36,6 +36,7 @@ mod linearizability;
 mod load;
 mod locks;
 mod lost_disks;
+mod lost_locks;
 mod machine_catch_up;
 mod machine_faults;
 mod machine_kills;
@@ -353,6 +354,7 @@ fn main() -> ExitCode {
         load::CASES,
         diagnosis::CASES,
         lost_disks::CASES,
+        lost_locks::CASES,
         machines::DEPLOY_CASES,
         module_calls::CASES,
         module_faults::CASES,

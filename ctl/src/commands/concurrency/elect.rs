@@ -1,10 +1,11 @@
 //! `elect`.
 
-use super::session::{Session, observe};
+use super::session::{Loss, Session, observe, warn};
 use crate::command_line::Invocation;
 use crate::commands::connect_without_deadline;
 use crate::commands::support::interrupts::interrupted;
 use crate::failure::Failure;
+use crate::go;
 use crate::output::Reply;
 
 /// The time after which a disconnected candidate leaves the election.
@@ -36,5 +37,10 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let expired = || Failure::error("elect: session expired");
     session.acquire(name, &mut entry, expired()).await?;
     output.print(&Reply::Get(session.get(entry.key.clone()).await?))?;
-    session.hold(&entry, expired()).await
+    let on_loss = |loss: &Loss| {
+        let name = go::quote(name.as_bytes());
+        warn(&format!("lost the leadership of {name}: {loss}. Another candidate may lead now."));
+        Ok(())
+    };
+    session.hold(&entry, expired(), on_loss).await
 }

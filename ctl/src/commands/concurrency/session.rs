@@ -5,8 +5,10 @@
 //! own.
 
 use std::cell::Cell;
+use std::fmt;
+use std::io::Write as _;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -24,6 +26,44 @@ use crate::commands::support::interrupts::interrupted;
 use crate::commands::support::watch_stream::{WatchStream, key_request};
 use crate::failure::Failure;
 
+const RENEW_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Each new watch authenticates again, which is expensive for the server.
+const WATCH_RETRY_DELAY: Duration = Duration::from_secs(3);
+/// The failed reads of the session's key in a row that are reported. A leader change causes fewer.
+const READ_FAILURES_REPORTED: u32 = 3;
+
+/// Why a session has lost its turn.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// The end of a lease deletes the key too, and a watch reports that before the next renewal.
+    KeyDeleted,
+    LeaseEnded,
+    Unconfirmed {
+        ttl: i64,
+        last_error: Option<String>,
+    },
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
+        match self {
+            Self::KeyDeleted => {
+                write!(out, "its key was deleted, or its lease was revoked or has expired")
+            }
+            Self::LeaseEnded => write!(out, "its lease was revoked or has expired"),
+            Self::Unconfirmed { ttl, last_error } => {
+                write!(out, "its lease may have expired, as no renewal was confirmed for {ttl} s")?;
+                last_error.iter().try_for_each(|error| write!(out, " ({error})"))
+            }
+        }
+    }
+}
+
+/// Unlike `eprintln`, this does not panic if stderr is closed, which would leave a command running.
+pub fn warn(message: &str) {
+    _ = writeln!(std::io::stderr(), "Warning: {message}");
+}
+
 /// A session's key in the queue.
 #[derive(Clone, Debug)]
 pub struct QueueEntry {
@@ -39,31 +79,77 @@ pub struct Session {
     client: Rc<Client>,
     lease: i64,
     ttl: i64,
-    /// When the lease expires unless it is renewed.
-    expiry: Cell<Instant>,
+    /// When the last confirmed renewal was sent. The lease lasts for at least its TTL from then.
+    renewed_at: Cell<Instant>,
 }
 
 impl Session {
     pub async fn new(client: Client, ttl: i64) -> Result<Self, Failure> {
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
-        let sent_at = Instant::now();
+        let renewed_at = Cell::new(Instant::now());
         let granted = rpc!(client, Never, lease.lease_grant(request))?;
-        let expiry = Cell::new(sent_at + renewal::duration(granted.ttl));
-        Ok(Self { client: Rc::new(client), lease: granted.id, ttl: granted.ttl, expiry })
+        Ok(Self { client: Rc::new(client), lease: granted.id, ttl: granted.ttl, renewed_at })
     }
 
-    /// Renews the lease. Returns when renewal fails, the lease is gone, or no response arrives
-    /// within its TTL.
-    pub async fn keep_alive(&self) {
+    /// Renews the lease. Returns when the lease is gone, or may be.
+    pub async fn keep_alive(&self) -> Loss {
+        let mut last_error = None;
         loop {
-            tokio::time::sleep(renewal::between_renewals(self.ttl)).await;
+            let renewed_at = self.renewed_at.get();
+            tokio::time::sleep_until((renewed_at + renewal::between_renewals(self.ttl)).into())
+                .await;
+            let expiry = renewed_at + renewal::duration(self.ttl);
             let sent_at = Instant::now();
-            match renewal::renew_before(&self.client, self.lease, self.expiry.get()).await {
-                Ok(response) if response.ttl > 0 => {
-                    self.expiry.set(sent_at + renewal::duration(response.ttl));
-                }
-                _ => return,
+            if sent_at >= expiry {
+                return Loss::Unconfirmed { ttl: self.ttl, last_error };
             }
+            match renewal::renew_before(&self.client, self.lease, expiry).await {
+                Ok(Some(response)) if response.ttl > 0 => {
+                    self.renewed_at.set(sent_at);
+                    last_error = None;
+                }
+                Ok(Some(_)) => return Loss::LeaseEnded,
+                Ok(None) => return Loss::Unconfirmed { ttl: self.ttl, last_error },
+                // The lease lasts until its expiry, and the next attempt may succeed.
+                Err(failure) => {
+                    last_error = Some(failure.message);
+                    tokio::time::sleep_until(expiry.min(sent_at + RENEW_RETRY_DELAY).into()).await;
+                }
+            }
+        }
+    }
+
+    /// Renews the lease, and returns when `entry` has lost its turn.
+    pub async fn lost(&self, entry: &QueueEntry) -> Loss {
+        tokio::select! {
+            loss = self.keep_alive() => loss,
+            () = self.key_deleted(entry) => Loss::KeyDeleted,
+        }
+    }
+
+    /// A failed watch is no loss: its revision may be compacted, or its token expired.
+    async fn key_deleted(&self, entry: &QueueEntry) {
+        let mut watched =
+            wait_until_deleted(&self.client, entry.key.clone(), entry.confirmed_at).await;
+        let mut failures = 0;
+        while watched.is_err() {
+            tokio::time::sleep(WATCH_RETRY_DELAY).await;
+            let response = match self.get(entry.key.clone()).await {
+                Ok(response) => response,
+                Err(failure) => {
+                    failures += 1;
+                    if failures == READ_FAILURES_REPORTED {
+                        warn(&format!("cannot check whether the key still exists: {failure}"));
+                    }
+                    continue;
+                }
+            };
+            failures = 0;
+            if response.kvs.first().is_none_or(|pair| pair.create_revision != entry.revision) {
+                return;
+            }
+            let now = response.header.map_or(0, |header| header.revision);
+            watched = wait_until_deleted(&self.client, entry.key.clone(), now).await;
         }
     }
 
@@ -115,7 +201,7 @@ impl Session {
     ) -> Result<(), Failure> {
         tokio::select! {
             turn = self.wait_for_turn(name, entry) => turn,
-            () = self.keep_alive() => Err(expired),
+            _ = self.keep_alive() => Err(expired),
             signal = interrupted() => {
                 signal?;
                 self.leave(entry).await?;
@@ -124,14 +210,28 @@ impl Session {
         }
     }
 
-    /// Keeps the turn until an interrupt. Fails with `expired` if the lease expires first.
-    pub async fn hold(&self, entry: &QueueEntry, expired: Failure) -> Result<(), Failure> {
+    /// Keeps the turn until an interrupt, and calls `on_loss` if it is lost. Fails with `expired`
+    /// if the lease expires first.
+    pub async fn hold(
+        &self,
+        entry: &QueueEntry,
+        expired: Failure,
+        on_loss: impl FnOnce(&Loss) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let held = async {
+            let loss = self.lost(entry).await;
+            on_loss(&loss)?;
+            if loss == Loss::KeyDeleted {
+                self.keep_alive().await;
+            }
+            Err(expired)
+        };
         tokio::select! {
             signal = interrupted() => {
                 signal?;
-                self.leave(entry).await
+                self.leave(entry).await.map(drop)
             }
-            () = self.keep_alive() => Err(expired),
+            ended = held => ended,
         }
     }
 
@@ -159,11 +259,12 @@ impl Session {
         }
     }
 
-    pub async fn leave(&self, entry: &QueueEntry) -> Result<(), Failure> {
+    /// Deletes the key. Returns a loss if the key was already gone.
+    pub async fn leave(&self, entry: &QueueEntry) -> Result<Option<Loss>, Failure> {
         let client = &self.client;
         let request = pb::DeleteRangeRequest { key: entry.key.clone(), ..Default::default() };
-        rpc!(client, Never, kv.delete_range(request))?;
-        Ok(())
+        let response = rpc!(client, Never, kv.delete_range(request))?;
+        Ok((response.deleted == 0).then_some(Loss::KeyDeleted))
     }
 
     pub async fn get(&self, key: Bytes) -> Result<pb::RangeResponse, Failure> {

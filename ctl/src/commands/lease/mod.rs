@@ -60,10 +60,12 @@ pub async fn keep_alive(mut invocation: Invocation) -> Result<(), Failure> {
     loop {
         let sent_at = Instant::now();
         let renewed = match expiry {
-            None => renew(&client, id).await,
+            None => renew(&client, id).await.map(Some),
             Some(expiry) => renew_before(&client, id, expiry).await,
         };
         let response = renewed.map_err(|failure| failure.with_code(failure::BAD_CONNECTION))?;
+        // Without a response, the lease counts as expired.
+        let response = response.unwrap_or_default();
         let ttl = response.ttl;
         if ttl <= 0 && once {
             let message = "etcdserver: requested lease not found";

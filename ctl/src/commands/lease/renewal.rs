@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::select_all;
 use proto::etcdserverpb as pb;
 
 use crate::client::Client;
@@ -10,6 +11,8 @@ use crate::failure::Failure;
 /// The number of renewals per TTL.
 const RENEWALS_PER_TTL: u32 = 3;
 const RENEW_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// The attempts of one renewal, which are spread evenly over the rest of the TTL.
+const ATTEMPTS: u32 = 8;
 
 /// Converts a TTL to a duration.
 pub fn duration(ttl: i64) -> Duration {
@@ -26,15 +29,30 @@ pub async fn renew(client: &Client, id: i64) -> Result<pb::LeaseKeepAliveRespons
     response.ok_or_else(|| Failure::error("the server closed the keep-alive stream"))
 }
 
-/// Renews a lease that expires at `expiry`. Returns a TTL of 0 if no response arrives by then: a
+/// Renews a lease that expires at `expiry`. Returns `None` if no response arrives by then: a
 /// partitioned client must learn that it has lost what the lease protects.
+///
+/// A member that is frozen, or whose host is down, fails no request before a short lease expires.
+/// So the renewal is repeated on new connections, while the earlier attempts keep waiting.
 pub async fn renew_before(
     client: &Client,
     id: i64,
     expiry: Instant,
-) -> Result<pb::LeaseKeepAliveResponse, Failure> {
-    let response = tokio::time::timeout_at(expiry.into(), renew(client, id)).await;
-    response.unwrap_or_else(|_| Ok(pb::LeaseKeepAliveResponse { id, ..Default::default() }))
+) -> Result<Option<pb::LeaseKeepAliveResponse>, Failure> {
+    let delay = expiry.saturating_duration_since(Instant::now()) / ATTEMPTS;
+    let attempts = (0..ATTEMPTS).map(|turn| {
+        Box::pin(async move {
+            if turn > 0 {
+                tokio::time::sleep(delay * turn).await;
+                client.reconnect().await?;
+            }
+            renew(client, id).await
+        })
+    });
+    match tokio::time::timeout_at(expiry.into(), select_all(attempts)).await {
+        Ok((response, ..)) => response.map(Some),
+        Err(_) => Ok(None),
+    }
 }
 
 /// Renews each lease once, on one stream. The responses are in the order of `ids`.

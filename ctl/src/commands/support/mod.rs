@@ -7,6 +7,7 @@ pub mod interrupts;
 pub mod moment;
 pub mod paged_delete;
 pub mod past_events;
+pub mod process_tree;
 pub mod progress;
 pub mod project;
 pub mod reads;
