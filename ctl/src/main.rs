@@ -10,6 +10,7 @@
 //! - `http_client`, `probe`: HTTP/1 requests, and what they show about an endpoint that fails.
 //! - `output`, `logging`, `failure`, `cause`: output formats, log lines, errors and exit codes.
 //! - `go`: Go's formatting, for output that matches etcd's.
+//! - `size`: the sizes that flags take.
 //!
 //! DNS discovery and TLS are shared with the server, in `instar-net`.
 
@@ -26,6 +27,7 @@ mod password;
 mod probe;
 mod programs;
 mod settings;
+mod size;
 
 use std::ffi::OsString;
 use std::io::Write as _;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::go;
+use crate::size::{self, SizeError};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -10,6 +11,11 @@ pub enum Kind {
     Text,
     Integer,
     Unsigned,
+    /// Bytes, with an optional unit. Its value is `Unsigned`.
+    Size,
+    /// A size that is an `int` in etcdctl, so that a number without a unit may have a sign. Its
+    /// value is `Integer`.
+    SignedSize,
     Duration,
     /// Comma-separated. Repeating the flag appends to the list.
     List,
@@ -53,13 +59,26 @@ pub enum Value {
     List(Vec<String>),
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ValueError {
+    #[error(transparent)]
+    Go(#[from] go::ParseError),
+    #[error(transparent)]
+    Size(#[from] SizeError),
+}
+
 impl Value {
-    pub fn parse(kind: Kind, text: &str) -> Result<Self, go::ParseError> {
+    pub fn parse(kind: Kind, text: &str) -> Result<Self, ValueError> {
         Ok(match kind {
             Kind::Bool => Self::Bool(go::parse_bool(text)?),
             Kind::Text => Self::Text(text.to_owned()),
             Kind::Integer => Self::Integer(go::parse_signed(text, 10)?),
             Kind::Unsigned => Self::Unsigned(go::parse_unsigned(text, 10)?),
+            Kind::Size => Self::Unsigned(size::parse(text)?),
+            Kind::SignedSize => Self::Integer(match text.parse() {
+                Ok(number) => number,
+                Err(_) => size::parse(text)?.try_into().map_err(|_| SizeError::TooLarge)?,
+            }),
             Kind::Duration => Self::Duration(go::parse_duration(text)?),
             Kind::Repeated => Self::List(vec![text.to_owned()]),
             Kind::List => Self::List(match text {
@@ -92,6 +111,16 @@ fn fields(text: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn size_that_is_an_int_in_etcdctl_takes_its_numbers_and_units() {
+        let parse = |text| Value::parse(Kind::SignedSize, text);
+        for (text, bytes) in [("-1", -1), ("+5", 5), ("4Mi", 4 << 20), ("1.5MB", 1_500_000)] {
+            assert_eq!(parse(text), Ok(Value::Integer(bytes)), "{text}");
+        }
+        assert_eq!(parse("-1G"), Err(SizeError::Negative.into()));
+        assert_eq!(parse("8192Pi"), Err(SizeError::TooLarge.into()));
+    }
 
     /// A container's env file keeps the quotes around `ETCDCTL_ENDPOINTS`, and etcdctl accepts
     /// that.

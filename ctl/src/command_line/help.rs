@@ -100,6 +100,7 @@ pub(super) fn kind(kind: Kind) -> &'static str {
         Kind::Text | Kind::Repeated => " string",
         Kind::Integer => " int",
         Kind::Unsigned => " uint",
+        Kind::Size | Kind::SignedSize => " size",
         Kind::Duration => " duration",
         Kind::List => " strings",
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::flags::ValueError;
 use super::{Command, Flag, Invocation, Kind, Value};
 use crate::go;
 
@@ -35,7 +36,7 @@ enum FlagError {
     #[error("flag needs an argument: '{0}' in -{1}")]
     MissingShorthandValue(char, String),
     #[error("invalid argument {quoted} for \"{short}--{name}\" flag: {why}")]
-    InvalidValue { quoted: String, short: String, name: &'static str, why: go::ParseError },
+    InvalidValue { quoted: String, short: String, name: &'static str, why: ValueError },
 }
 
 /// The maximum edit distance at which a command is suggested.

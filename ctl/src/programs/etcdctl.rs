@@ -28,8 +28,8 @@ pub static GLOBAL: [Flag; 21] = [
     flag("command-timeout", Kind::Duration, "5s", "timeout for short-running commands"),
     flag("keepalive-time", Kind::Duration, "2s", "interval between keepalive pings"),
     flag("keepalive-timeout", Kind::Duration, "6s", "timeout for a keepalive ping"),
-    flag("max-request-bytes", Kind::Integer, "", "maximum request size in bytes (2 MiB if 0)"),
-    flag("max-recv-bytes", Kind::Integer, "", "maximum response size in bytes (2 GiB if 0)"),
+    flag("max-request-bytes", Kind::SignedSize, "", "maximum request size (2 MiB if 0)"),
+    flag("max-recv-bytes", Kind::SignedSize, "", "maximum response size (2 GiB if 0)"),
     flag(
         "insecure-transport",
         Kind::Bool,
@@ -283,12 +283,20 @@ const LOCK: Command = Command::new(
     "Acquires a lock, and holds it while a command runs or until interrupted",
 )
 .group(CONCURRENCY)
-.flags(&[flag(
-    "ttl",
-    Kind::Integer,
-    "10",
-    "session TTL in seconds, after which a disconnected holder loses the lock",
-)])
+.flags(&[
+    flag(
+        "ttl",
+        Kind::Integer,
+        "10",
+        "session TTL in seconds, after which a disconnected holder loses the lock",
+    ),
+    flag(
+        "stop-on-loss",
+        Kind::Bool,
+        "",
+        "if the lock is lost, stop the command and its children, and exit with status 122",
+    ),
+])
 .run(|invocation| Box::pin(lock::run(invocation)));
 
 const ELECT: Command = Command::new(

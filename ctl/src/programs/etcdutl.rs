@@ -81,7 +81,7 @@ pub const SNAPSHOT_RESTORE: Command = Command::new(
     ),
     flag(
         "initial-memory-map-size",
-        Kind::Unsigned,
+        Kind::Size,
         "10737418240",
         "no effect: the database is not memory-mapped",
     ),

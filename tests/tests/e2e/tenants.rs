@@ -24,6 +24,7 @@ use crate::tenants;
 pub const CASES: &[Case] = &tests::cases![
     tenants::full_tenant_recovers_and_stops_nobody_else: main,
     tenants::operator_is_told_what_limits_do_not_cover,
+    tenants::deletion_skips_a_lease_that_has_ended,
     tenants::connections_and_watchers_are_limited,
     tenants::changes_of_users_fail_no_request,
     tenants::usage_survives_restarts_snapshots_and_the_archive: main,
@@ -141,6 +142,25 @@ async fn operator_is_told_what_limits_do_not_cover(ctx: TestContext) -> Result<V
     ctl.doctor_says("tenants without a user: red").await?;
     let deleted = ctl.run("tenant delete red --yes").await?;
     ensure!(deleted.succeeded() && deleted.stderr.contains("counter"), "{deleted:?}");
+    Ok(Verdict::Passed)
+}
+
+/// While authentication is off, a lease that has ended stays in the tenant's list. So `tenant delete`
+/// meets it as it would meet a lease that expires just after the listing.
+async fn deletion_skips_a_lease_that_has_ended(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let cluster = spec(&ctx, 1).start().await?;
+    let ctl = enable_auth(&cluster.members[0]).await?;
+    let red = create(&ctl, &cluster.members[0], "red", "--max-bytes 1.5Mi").await?;
+    let (ended, _live) = (red.grant(0, 600).await?.id, red.grant(0, 600).await?.id);
+    ctl.succeeds("auth disable").await?;
+    let open = red.without_token();
+    open.revoke(ended).await?;
+    let listed = &list(&ctl).await?[0];
+    ensure!(listed["usage"]["leases"] == 2 && listed["limits"]["bytes"] == 3 << 19, "{listed}");
+    let deleted = ctl.json("tenant delete red --yes -w json").await?;
+    ensure!(deleted["revoked_leases"] == 1, "{deleted}");
+    ensure!(open.leases().await?.is_empty() && list(&ctl).await? == Value::Array(Vec::new()));
     Ok(Verdict::Passed)
 }
 

@@ -148,16 +148,6 @@ pub(super) fn check_applied(
 mod tests {
     use super::*;
 
-    #[test]
-    fn sizes_have_binary_units() {
-        for (text, bytes) in [("0", 0), ("4096", 4096), ("128MiB", 128 << 20), ("1 gib", 1 << 30)] {
-            assert_eq!(parse_size("memory", text), Ok(bytes), "{text}");
-        }
-        for text in ["", "MiB", "128MB", "-1", "1.5GiB", "99999999999GiB", "1é"] {
-            assert!(parse_size("memory", text).is_err(), "{text}");
-        }
-    }
-
     fn parsed(allowed: &[&str]) -> Result<Vec<String>, Failure> {
         let allowed: Vec<String> = allowed.iter().map(|it| (*it).to_owned()).collect();
         let roles = permissions(&allowed, false)?.unwrap_or_default().roles;

@@ -1,19 +1,14 @@
-//! Sizes in flags, which have binary units.
+//! Sizes in flags and in output.
 
 use crate::failure::Failure;
+use crate::size;
 
-/// The units, as powers of two.
-const UNITS: [(&str, u32); 5] = [("", 0), ("B", 0), ("KiB", 10), ("MiB", 20), ("GiB", 30)];
+/// The units of output, as powers of two.
+const UNITS: [(&str, u32); 4] = [("B", 0), ("KiB", 10), ("MiB", 20), ("GiB", 30)];
 
+/// For a flag whose invalid values exit with the code for bad arguments, unlike a `Kind::Size`.
 pub fn parse_size(flag: &str, text: &str) -> Result<u64, Failure> {
-    let (digits, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
-    let unit = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim_start()));
-    let bytes = || digits.parse::<u64>().ok()?.checked_mul(1 << unit?.1);
-    bytes().ok_or_else(|| {
-        Failure::arguments(format!(
-            "invalid --{flag} {text:?}: expected a size in KiB, MiB or GiB, such as 128MiB"
-        ))
-    })
+    size::parse(text).map_err(|why| Failure::arguments(format!("invalid --{flag} {text:?}: {why}")))
 }
 
 /// A size in the largest of those units that it reaches, rounded down to a tenth.
