@@ -8,7 +8,7 @@ use proto::instar::v1 as pb;
 use proto::{member_label, upload_disagreement};
 
 use crate::load::size;
-use crate::{CheckError, Finding, failed, not_checked};
+use crate::{CheckError, Finding, failed, not_checked, settings};
 
 /// Checks the responses to Upgrade.Status, Machine.List and Module.List. `None` means that the
 /// server lacks the service.
@@ -20,6 +20,7 @@ pub fn components<E: CheckError>(
     let members = status.iter().flatten().flat_map(|it| it.members.clone()).collect::<Vec<_>>();
     let mut found = versions(&members);
     found.extend(start_flags(&members));
+    found.extend(settings::retentions(&members));
     found.extend(members.iter().filter_map(foreign_call));
     let is_upgrading = status.iter().flatten().any(|it| !it.finalised);
     found.extend(findings("the upgrade", status, upgrade));
@@ -330,7 +331,7 @@ mod tests {
             start_flags: Some(pb::StartFlags {
                 forces_new_cluster,
                 unlisted_voters: unlisted.iter().map(ToString::to_string).collect(),
-                has_auto_compaction: false,
+                ..Default::default()
             }),
             ..Default::default()
         };

@@ -8,6 +8,7 @@ mod finding;
 mod load;
 mod members;
 mod network;
+mod settings;
 mod tenants;
 mod zones;
 

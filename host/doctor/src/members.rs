@@ -6,7 +6,7 @@ use proto::instar::v1::{ClusterStatus, MemberStatus, RoundTripsResponse};
 use proto::{AlarmKind, etcdserverpb as pb};
 
 use crate::network::{self, Absence, id, name};
-use crate::{Finding, failed};
+use crate::{Finding, failed, settings};
 
 /// The status error for a missing leader, which has its own check.
 const NO_LEADER: &str = "no leader";
@@ -41,6 +41,7 @@ pub fn members(
         found.extend(without_leader(cluster));
     }
     found.extend(quota(cluster));
+    found.extend(settings::quotas(cluster));
     found
 }
 

@@ -23,6 +23,12 @@ pub const ARCHIVE_STOP: Duration = Duration::from_secs(2);
 /// The requests of `archive base` that may wait on a member.
 pub const ARCHIVE_BASE_REQUESTS: usize = 16;
 
+// Limits of auto-compaction.
+
+/// The samples of the revision in one retention period, 16 bytes each. This many allow an hourly
+/// compaction with a period of more than a year.
+pub const COMPACTION_SAMPLES: u32 = 10_000;
+
 // Limits of leases.
 
 /// Expired leases that one command revokes. The command stops earlier if they have many keys.

@@ -1,13 +1,13 @@
 //! What this member's flags would do at its next start, for `doctor`.
 
-use instar_config::{InitialMember, Url};
+use instar_config::{AutoCompaction, InitialMember, Url};
 use instar_raft::MemberRecord;
 use proto::instar::v1 as pb;
 
 #[derive(Debug, Clone, Default)]
 pub struct StartFlags {
     pub forces_new_cluster: bool,
-    pub has_auto_compaction: bool,
+    pub auto_compaction: Option<AutoCompaction>,
     /// `--initial-cluster`, if the member runs with `--auto-join`. Otherwise it is never read again.
     pub listed_members: Option<Vec<InitialMember>>,
 }
@@ -23,8 +23,20 @@ impl StartFlags {
         let voters = members.iter().filter(|member| !member.is_learner && !member.name.is_empty());
         pb::StartFlags {
             forces_new_cluster: self.forces_new_cluster,
-            has_auto_compaction: self.has_auto_compaction,
+            has_auto_compaction: self.auto_compaction.is_some(),
+            retention: Some(self.retention()),
             unlisted_voters: voters.filter(|it| !is_listed(it)).map(|it| it.name.clone()).collect(),
+        }
+    }
+
+    fn retention(&self) -> pb::Retention {
+        match self.auto_compaction {
+            None => pb::Retention::default(),
+            Some(AutoCompaction::Periodic(period)) => {
+                let period_ns = u64::try_from(period.as_nanos()).unwrap_or(u64::MAX);
+                pb::Retention { period_ns, revisions: 0 }
+            }
+            Some(AutoCompaction::Revision(revisions)) => pb::Retention { period_ns: 0, revisions },
         }
     }
 }

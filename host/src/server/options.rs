@@ -101,7 +101,7 @@ pub(super) fn node_options(
     };
     let start_flags = StartFlags {
         forces_new_cluster: config.force_new_cluster,
-        has_auto_compaction: config.auto_compaction.is_some(),
+        auto_compaction: config.auto_compaction,
         listed_members: config.auto_join.as_ref().map(|_| config.initial_cluster.members.clone()),
     };
     NodeOptions {

@@ -1,5 +1,6 @@
 //! The thread that runs the node: Raft and its background tasks.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use instar_api::Listeners;
@@ -32,6 +33,7 @@ pub(super) struct RaftStart {
     lessor: Arc<Lessor>,
     peers: Listeners,
     scrub: Scrub,
+    directory: PathBuf,
     auto_compaction: Option<AutoCompaction>,
     defragment_from_bytes: Option<u64>,
     auto_defragment: bool,
@@ -56,6 +58,7 @@ impl RaftStart {
             replica,
             lessor,
             peers,
+            directory: data.files().to_owned(),
             auto_compaction: config.auto_compaction,
             defragment_from_bytes: config.maintenance.defragment_from_bytes,
             auto_defragment: config.maintenance.auto_defragment,
@@ -129,8 +132,9 @@ impl RaftThread {
                     if start.auto_defragment {
                         tokio::spawn(auto_defragment::run(node.clone(), views.clone()));
                     }
-                    if let Some(compaction) = start.auto_compaction {
-                        tokio::spawn(auto_compaction::run(compaction, node.clone(), views));
+                    if let Some(mode) = start.auto_compaction {
+                        let directory = start.directory;
+                        tokio::spawn(auto_compaction::run(mode, directory, node.clone(), views));
                     }
                     // A dropped sender also means stop: the process is exiting on an error.
                     drop(stopping.await);

@@ -285,6 +285,7 @@ const CASES: &[Case] = &tests::cases![
     maintenance::diverged_member_is_detected_and_repaired,
     maintenance::damaged_pages_cause_no_panic,
     maintenance::periodic_auto_compaction_works,
+    maintenance::periodic_auto_compaction_survives_restarts,
     ephemeral::servers_print_their_urls_and_keep_nothing,
     tls::uri_names_identify_users_and_peers,
     membership::grows_and_shrinks_under_load: main,

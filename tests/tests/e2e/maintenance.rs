@@ -12,7 +12,7 @@ use tests::client::{Client, everything};
 use tests::cluster::{Cluster, ClusterSpec, Program, READY_TIMEOUT};
 use tests::ctl::Ctl;
 use tests::load::Ledger;
-use tests::wait::{eventually, until};
+use tests::wait::{Wait, eventually, until};
 use tests::watching::WatchStream;
 use tests::{needs_etcd, needs_instar};
 use tonic::Status;
@@ -540,4 +540,33 @@ pub async fn periodic_auto_compaction_works(ctx: TestContext) -> Result<Verdict>
     ensure!(started.elapsed() >= Duration::from_millis(900), "after {:?}", started.elapsed());
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
+}
+
+/// Regression test: a member that restarted more often than its retention never compacted.
+pub async fn periodic_auto_compaction_survives_restarts(ctx: TestContext) -> Result<Verdict> {
+    const RETENTION: Duration = Duration::from_secs(3);
+    needs_instar!(ctx);
+    let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory)
+        .flag("auto-compaction-retention", format!("{RETENTION:?}"));
+    let mut cluster = plan.start().await?;
+    let revision = cluster.client(0).put("a", "1").await?.header.unwrap_or_default().revision;
+    let replaced = Instant::now();
+    cluster.client(0).put("a", "2").await?;
+    let wait = Wait::new("the revision is compacted");
+    loop {
+        let (client, started) = (cluster.client(0), Instant::now());
+        // Each process ends well before it could compact without the earlier ones.
+        while started.elapsed() < RETENTION / 3 {
+            let request = pb::RangeRequest { key: "a".into(), revision, ..Default::default() };
+            match client.range(request).await {
+                Err(status) if status.message().contains("has been compacted") => {
+                    ensure!(replaced.elapsed() >= RETENTION, "after {:?}", replaced.elapsed());
+                    return Ok(Verdict::Passed);
+                }
+                other => wait.pause(&format!("{other:?}")).await?,
+            }
+        }
+        cluster.members[0].kill();
+        cluster.members[0].start().await?;
+    }
 }

@@ -8,8 +8,8 @@ use tests::case::{TestContext, Verdict};
 use tests::client::within;
 use tests::cluster::{Cluster, ClusterSpec, Fault, Flip, Fsync, Program, READY_TIMEOUT, Shape};
 use tests::ctl::{Ctl, text};
-use tests::needs_etcd;
 use tests::wait::{Wait, eventually};
+use tests::{needs_etcd, needs_instar};
 
 /// How the problems of the test's own host start, which a busy disk may cause at any time.
 const HOST_PROBLEMS: [&str; 4] = ["disk: ", "open files: ", "peer port ", "/"];
@@ -201,5 +201,30 @@ pub async fn doctor_finds_a_frozen_member_of_etcd(ctx: TestContext) -> Result<Ve
     cluster.members[1].pause()?;
     let (found, output) = problems(&ctl).await?;
     ensure!(found.first().is_some_and(|first| first.starts_with("m1 is frozen")), "{output}");
+    Ok(Verdict::Passed)
+}
+
+pub async fn doctor_names_members_with_other_limits(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).prepare()?;
+    // These differ from the defaults only in their spelling.
+    cluster.members[1].set_flag("auto-compaction-mode", "revision");
+    cluster.members[1].set_flag("quota-backend-bytes", "2147483648");
+    cluster.members[2].set_flag("auto-compaction-retention", "1h30m");
+    cluster.members[2].set_flag("quota-backend-bytes", "500000000");
+    cluster.start_all().await?;
+    let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
+    let odd = &cluster.members[2].name;
+    eventually("doctor reports both differences", async || {
+        let (found, output) = problems(&ctl).await?;
+        let [quota, retention] = &found[..] else { anyhow::bail!("{output}") };
+        ensure!(quota.contains(&format!("; 500000000 bytes on {odd}")), "{quota}");
+        ensure!(retention.contains(&format!("differs: 90m on {odd} (")), "{retention}");
+        for (problem, flag) in [(quota, "--quota-backend-bytes"), (retention, "-retention")] {
+            ensure!(problem.matches(" on m").count() == 2 && problem.contains(flag), "{problem}");
+        }
+        Ok(())
+    })
+    .await?;
     Ok(Verdict::Passed)
 }

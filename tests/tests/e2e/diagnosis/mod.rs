@@ -13,6 +13,7 @@ pub const CASES: &[Case] = &tests::cases![
     faults::doctor_names_slow_and_damaged_parts: slow,
     faults::doctor_names_a_lost_quorum_despite_a_password,
     faults::doctor_finds_a_frozen_member_of_etcd: slow,
+    faults::doctor_names_members_with_other_limits,
     hints::each_connection_mistake_has_its_own_hint,
     hints::healthy_cluster_with_tls_passes_and_reports_its_certificates,
     console::console_is_served_through_mutual_tls,
