@@ -104,6 +104,16 @@ pub fn etcdutl_3_5() -> Result<PathBuf, String> {
     built.clone()
 }
 
+/// The program in `tests/etcd/exchanges`, built once per run, or the build error.
+pub fn exchanges() -> Result<PathBuf, String> {
+    static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    let built = BUILT.get_or_init(|| {
+        let binary = target_dir().join("etcd-3.7.5/exchanges");
+        build("etcd", "./exchanges", &binary).map(|()| binary).map_err(|error| error.to_string())
+    });
+    built.clone()
+}
+
 /// Builds a package of the Go module in the directory `module` of this crate.
 fn build(module: &str, package: &'static str, binary: &Path) -> Result<(), EtcdError> {
     let mut build = Command::new("go");

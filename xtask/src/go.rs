@@ -10,7 +10,8 @@ use crate::skip::skip;
 const MODULES: [&str; 4] =
     ["sdk/go", "ctl/templates/go", "examples/limiter-go", "tests/modules/probe-go"];
 /// Native code, which other tests run.
-const NATIVE: [&str; 3] = ["examples/workers", "tests/kubernetes-suites/server", ROBUSTNESS];
+const NATIVE: [&str; 4] =
+    ["examples/workers", "tests/etcd/exchanges", "tests/kubernetes-suites/server", ROBUSTNESS];
 pub const ROBUSTNESS: &str = "tests/robustness";
 pub const KUBERNETES_SUITES: &str = "tests/kubernetes-suites";
 

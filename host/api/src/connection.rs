@@ -35,8 +35,9 @@ use super::http::loopback::Loopback;
 use super::http::{self as endpoints, http2};
 use super::identity::{CertificateName, admits_certificate};
 use super::net::drain::{Draining, Shutdown};
+use super::net::http2::{Inspected, PREFACE, Pings};
 use super::net::listener::{Port, Protocols, Transport};
-use super::net::ping_policy::PingPolicy;
+use super::net::malformed::report_http1;
 use super::net::rewind::Rewind;
 use super::net::socket::{ClientStream, begins_handshake, remote};
 use super::net::window::Windows;
@@ -44,9 +45,6 @@ use super::net::write_coalescing::CoalescingWriter;
 use super::router;
 use super::settings::Settings;
 use crate::limits;
-
-/// The first bytes of every HTTP/2 connection.
-pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Counts a call as in flight, on its connection, for its tenant and on its thread, until dropped.
 struct InFlightCall<C> {
@@ -196,16 +194,16 @@ async fn first_bytes(
     mut stopping: watch::Receiver<bool>,
 ) -> Option<(Bytes, bool)> {
     let read = async {
-        let mut prefix = BytesMut::with_capacity(HTTP2_PREFACE.len());
+        let mut prefix = BytesMut::with_capacity(PREFACE.len());
         loop {
             let bytes = prefix.len();
-            if prefix != HTTP2_PREFACE[..bytes.min(HTTP2_PREFACE.len())] {
+            if prefix != PREFACE[..bytes.min(PREFACE.len())] {
                 return Some((prefix.freeze(), false));
             }
-            if bytes == HTTP2_PREFACE.len() {
+            if bytes == PREFACE.len() {
                 return Some((prefix.freeze(), true));
             }
-            let mut missing = [0; HTTP2_PREFACE.len()];
+            let mut missing = [0; PREFACE.len()];
             match stream.read(&mut missing[bytes..]).await {
                 Ok(0) | Err(_) => return None,
                 Ok(count) => prefix.extend_from_slice(&missing[bytes..bytes + count]),
@@ -250,6 +248,9 @@ async fn serve_http1<C: Backend>(
     mut stopping: watch::Receiver<bool>,
 ) {
     let socket = client.connection.clone();
+    // A client that only closes its sending side looks like one that has gone. The call of such a
+    // client must be cancelled, because it may be a watch or wait for a lock.
+    let has_only_short_calls = client.protocols == Protocols::MetricsOnly;
     let handler = hyper::service::service_fn(move |request: Request<Incoming>| {
         endpoints::serve(client.clone(), request.map(RequestBody::Http1))
     });
@@ -257,6 +258,8 @@ async fn serve_http1<C: Backend>(
         .timer(TokioTimer::new())
         .header_read_timeout(limits::FIRST_BYTES_TIMEOUT)
         .max_buf_size(limits::HTTP1_BUFFER_BYTES)
+        .max_headers(limits::HTTP1_HEADERS)
+        .half_close(has_only_short_calls)
         .title_case_headers(true)
         .serve_connection(TokioIo::new(io), handler)
         .with_upgrades();
@@ -270,6 +273,7 @@ async fn serve_http1<C: Backend>(
         }
     };
     if let Err(error) = ended {
+        report_http1(socket.address, &error);
         logging::debug!(%error, "HTTP/1.1 connection failed");
     }
 }
@@ -289,15 +293,22 @@ struct Http2Client<C> {
     http_client: Option<Arc<Client<C>>>,
 }
 
-/// Wraps a connection to drain it at shutdown, to limit pings and to combine small writes.
-fn wrap_http2<T: AsyncRead + AsyncWrite + Unpin>(
-    io: T,
-    settings: &Settings,
-    shutdown: &Shutdown,
-    calls: &Arc<AtomicUsize>,
-) -> PingPolicy<CoalescingWriter<Draining<T>>> {
-    let io = CoalescingWriter::new(Draining::new(io, shutdown.clone(), calls.clone()));
-    PingPolicy::new(io, HTTP2_PREFACE.len(), settings.grpc.keepalive_min_time, calls.clone())
+impl<C> Http2Client<C> {
+    /// Wraps the connection to drain it at shutdown, to combine small writes and to inspect frames.
+    fn wrap<T>(
+        &self,
+        io: T,
+        settings: &Settings,
+        shutdown: &Shutdown,
+        calls: &Arc<AtomicUsize>,
+    ) -> Inspected<CoalescingWriter<Draining<T>>> {
+        let io = CoalescingWriter::new(Draining::new(io, shutdown.clone(), calls.clone()));
+        // Where TLS carries both protocols, etcd uses Go's HTTP server, which does not limit pings.
+        let limits_pings =
+            self.http_client.as_ref().is_none_or(|it| it.protocols == Protocols::GrpcOnly);
+        let pings = Pings::new(settings.grpc.keepalive_min_time, calls.clone());
+        Inspected::new(io, self.socket.address, limits_pings.then_some(pings))
+    }
 }
 
 /// Serves gRPC on a client's or a loopback connection, and the HTTP endpoints too if
@@ -305,7 +316,7 @@ fn wrap_http2<T: AsyncRead + AsyncWrite + Unpin>(
 async fn serve_http2<C: Backend>(
     service: Arc<Service<C>>,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    Http2Client { certificate_name, socket, http_client }: Http2Client<C>,
+    client: Http2Client<C>,
     mut windows: Windows,
     mut stopping: watch::Receiver<bool>,
 ) {
@@ -314,22 +325,18 @@ async fn serve_http2<C: Backend>(
     if !is_open(service.open.clone(), &mut stopping).await {
         return;
     }
-    let backlog = Arc::new(SendBacklog::default());
-    if certificate_name.as_ref().is_some_and(|name| !admits_certificate(&service, &socket, name)) {
+    let Http2Client { certificate_name, socket, http_client } = &client;
+    if certificate_name.as_ref().is_some_and(|name| !admits_certificate(&service, socket, name)) {
         return;
     }
+    let backlog = Arc::new(SendBacklog::default());
     let settings = service.settings.clone();
     let calls = Arc::new(AtomicUsize::new(0));
     let shutdown = Shutdown::default();
-    let io = wrap_http2(io, &settings, &shutdown, &calls);
-    let handshake = http2_settings(&settings).handshake::<_, Bytes>(io);
-    let mut connection = match timeout(limits::FIRST_BYTES_TIMEOUT, handshake).await {
-        Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return logging::debug!(%error, "HTTP/2 handshake failed"),
-        Err(_) => return,
-    };
+    let io = client.wrap(io, &settings, &shutdown, &calls);
+    let Some(mut connection) = handshake(io, &settings).await else { return };
     let mut keepalive_timeout = pin!(keepalive_timeout(connection.ping_pong(), &settings));
-    let mut stopped = pin!(must_close(&mut stopping, &socket));
+    let mut stopped = pin!(must_close(&mut stopping, socket));
     let mut gate = PollGate::default();
     let mut large_request = pin!(backlog.large_request.notified());
     loop {
@@ -347,12 +354,12 @@ async fn serve_http2<C: Backend>(
             biased;
             accepted = connection.accept() => match accepted {
                 Some(Ok((request, response))) => {
-                    let request = with_name(request, &certificate_name);
-                    let Some(open) = InFlightCall::new(&calls, &socket, &service) else {
-                        router::reject(&service, &backlog, &socket, request, response);
+                    let request = with_name(request, certificate_name);
+                    let Some(open) = InFlightCall::new(&calls, socket, &service) else {
+                        router::reject(&service, &backlog, socket, request, response);
                         continue;
                     };
-                    spawn_call(open, &backlog, &http_client, request, response);
+                    spawn_call(open, &backlog, http_client, request, response);
                 }
                 Some(Err(error)) => return logging::debug!(%error, "HTTP/2 connection failed"),
                 None => return,
@@ -412,7 +419,11 @@ fn spawn_call<C: Backend>(
     tokio::spawn(call.map(move |()| drop(open)));
 }
 
-fn http2_settings(settings: &Settings) -> h2::server::Builder {
+/// Returns `None` on an error or a timeout.
+fn handshake<T: AsyncRead + AsyncWrite + Unpin>(
+    io: T,
+    settings: &Settings,
+) -> impl Future<Output = Option<h2::server::Connection<T, Bytes>>> + use<T> {
     let mut builder = h2::server::Builder::new();
     builder
         .initial_window_size(limits::CALL_WINDOW_BYTES)
@@ -422,7 +433,13 @@ fn http2_settings(settings: &Settings) -> h2::server::Builder {
         .max_send_buffer_size(tunable!(limits::SEND_BUFFER_BYTES))
         .max_pending_accept_reset_streams(limits::CONCURRENT_CALLS as usize)
         .data_frame_budget(limits::SMALL_FRAMES_BYTES);
-    builder
+    timeout(limits::FIRST_BYTES_TIMEOUT, builder.handshake(io)).map(|result| match result.ok()? {
+        Ok(connection) => Some(connection),
+        Err(error) => {
+            logging::debug!(%error, "HTTP/2 handshake failed");
+            None
+        }
+    })
 }
 
 /// Returns when the client fails to acknowledge a ping in time.

@@ -42,6 +42,18 @@ pub const OPEN_CALLS: usize = 262_144;
 pub const MIN_CALLS: usize = 64;
 /// The read buffer of an HTTP/1.1 connection. A request's headers must fit in it.
 pub const HTTP1_BUFFER_BYTES: usize = 16 << 10;
+/// The number of headers in an HTTP/1.1 request. hyper's default is 100, and etcd has no limit.
+pub const HTTP1_HEADERS: usize = 1_024;
+/// The size of an HTTP/2 header block, encoded or decoded, above which its connection is closed. Between
+/// `HEADER_LIST_BYTES` and this, only the request is rejected. h2 has the same limit.
+pub const HEADER_BLOCK_BYTES: usize = 4 * HEADER_LIST_BYTES as usize;
+/// Malformed requests of one connection whose reasons are kept until h2 has reset their streams.
+/// Further ones are reported with the error code alone.
+pub const EXPLAINED_RESETS: usize = 16;
+/// The minimum interval between two log lines about malformed requests.
+pub const MALFORMED_LINE_INTERVAL: Duration = Duration::from_secs(1);
+/// The part of a header's name that such a line shows.
+pub const LOGGED_NAME_BYTES: usize = 64;
 /// Connections in the whole server that may have `WIDE_CONNECTION_WINDOW_BYTES`: 512 MiB in total.
 /// Others keep the initial window.
 pub const WIDE_CONNECTIONS: usize = 64;

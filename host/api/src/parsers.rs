@@ -9,3 +9,4 @@ pub use super::grpc::status::{Code, Status};
 pub use super::grpc::streaming::Requests;
 pub use super::grpc::wire::is_plain_put;
 pub use super::http::gateway::json::{Values, decode as decode_json, encode as encode_json};
+pub use super::net::http2::{Inspected, PREFACE};

@@ -21,7 +21,8 @@ use super::http::gateway;
 use super::http::response::{HttpResponse, TEXT, error, reply};
 use super::http::routes::Route;
 use super::net::listener::{Listeners, Port, Protocols};
-use super::net::socket::Detached;
+use super::net::malformed::report_http1;
+use super::net::socket::{Detached, remote};
 use super::workers::serve_each;
 use crate::limits;
 
@@ -47,6 +48,7 @@ pub fn serve_waiting(
 impl Waiting {
     async fn serve(self: Arc<Self>, stream: Detached, port: Port) {
         let Ok(stream) = stream.attach() else { return };
+        let address = remote(&stream);
         let Some(stream) = secure(self.acceptor.as_ref(), stream, port.transport).await else {
             return;
         };
@@ -60,7 +62,12 @@ impl Waiting {
         });
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(limits::FIRST_BYTES_TIMEOUT);
+        builder.max_headers(limits::HTTP1_HEADERS);
         if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
+            // A gRPC client is not at fault.
+            if !error.is_parse_version_h2() {
+                report_http1(address, &error);
+            }
             logging::debug!(%error, "a connection to the waiting member failed");
         }
     }

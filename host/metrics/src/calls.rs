@@ -328,6 +328,8 @@ pub struct Vectors {
     received_bytes: IntCounter,
     sent_bytes: IntCounter,
     client_requests: IntCounterVec,
+    /// Counted directly, because such a request never becomes a call.
+    pub malformed: IntCounter,
 }
 
 const LABELS: [&str; 3] = ["grpc_type", "grpc_service", "grpc_method"];
@@ -379,6 +381,10 @@ impl Vectors {
                 "etcd_server_client_requests_total",
                 "The total number of client requests per client version.",
                 &["type", "client_api_version"],
+            ),
+            malformed: to.counter(
+                "instar_malformed_requests_total",
+                "Client requests that were rejected as invalid HTTP. The log has the reasons.",
             ),
         }
     }

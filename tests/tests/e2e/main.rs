@@ -20,6 +20,7 @@ mod discovery;
 mod endpoints;
 mod ephemeral;
 mod etcdctl;
+mod exchanges;
 mod fault_tolerance;
 mod faults;
 mod full_disks;
@@ -125,6 +126,9 @@ const CASES: &[Case] = &tests::cases![
     invalid_requests::invalid_headers_match_etcd,
     api_compat::http_endpoints_match_etcd,
     api_compat::health_checks_match_etcd,
+    exchanges::outcomes_match_etcd,
+    exchanges::outcomes_match_etcd_with_tls,
+    exchanges::malformed_requests_leave_a_trace,
     gateway::responses_match_etcd,
     gateway::every_path_matches_etcd,
     gateway::auth_matches_etcd,

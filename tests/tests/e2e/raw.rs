@@ -147,6 +147,32 @@ pub fn framed(message: &[u8]) -> Bytes {
     frame.freeze()
 }
 
+/// The bytes of an HTTP/2 connection with one request: this header block, and an empty message.
+pub fn http2_request(block: &[u8]) -> Vec<u8> {
+    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+        let length = (payload.len() as u32).to_be_bytes();
+        [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+    };
+    let frames = [frame(4, 0, 0, b""), frame(1, 4, 1, block), frame(0, 1, 1, &framed(b""))];
+    [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frames.concat()[..]].concat()
+}
+
+/// Makes gRPC's health check with the `:authority` of a client that has two addresses, which the
+/// `h2` crate cannot send. Fails unless the server says that it is serving.
+pub async fn check_health_with_two_addresses(address: &str) -> Result<()> {
+    let block =
+        b"\x83\x86\x01\x07a:1,b:2\x04\x1c/grpc.health.v1.Health/Check\x5f\x10application/grpc";
+    let serving = framed(b"\x08\x01");
+    let mut stream = TcpStream::connect(address).await.context("connect")?;
+    stream.write_all(&http2_request(block)).await?;
+    let mut response = Vec::new();
+    while !response.windows(serving.len()).any(|part| part == serving) {
+        let read = tokio::time::timeout(RESPONSE_TIMEOUT, stream.read_buf(&mut response)).await;
+        anyhow::ensure!(matches!(read, Ok(Ok(1..))), "no health status in {response:?}");
+    }
+    Ok(())
+}
+
 /// Opens an HTTP/2 connection. The task that drives it ends when it closes.
 pub async fn h2_connect(address: &str) -> Result<h2::client::SendRequest<Bytes>> {
     let stream = TcpStream::connect(address).await.context("connect")?;

@@ -508,6 +508,24 @@ pub(crate) enum TimeoutError {
     Number(String),
 }
 
+/// An empty `grpc-timeout` counts as none, as in etcd's gateway and on its ports with TLS.
+pub(crate) fn timeout_header(headers: &HeaderMap) -> Option<&HeaderValue> {
+    headers.get("grpc-timeout").filter(|value| !value.is_empty())
+}
+
+/// Converts an amount of the unit with this letter.
+pub(crate) fn timeout_unit(letter: u8) -> Option<fn(u64) -> Duration> {
+    Some(match letter {
+        b'H' => |hours| Duration::from_secs(hours.saturating_mul(3600)),
+        b'M' => |minutes| Duration::from_secs(minutes.saturating_mul(60)),
+        b'S' => Duration::from_secs,
+        b'm' => Duration::from_millis,
+        b'u' => Duration::from_micros,
+        b'n' => Duration::from_nanos,
+        _ => return None,
+    })
+}
+
 /// Parses `grpc-timeout`.
 ///
 /// # Errors
@@ -521,14 +539,8 @@ pub(crate) fn parse_timeout(value: &HeaderValue) -> Result<Duration, TimeoutErro
     if size > 9 {
         return Err(TimeoutError::TooLong(text.into()));
     }
-    let unit: fn(u64) -> Duration = match text.as_bytes()[size - 1] {
-        b'H' => |hours| Duration::from_secs(hours * 3600),
-        b'M' => |minutes| Duration::from_secs(minutes * 60),
-        b'S' => Duration::from_secs,
-        b'm' => Duration::from_millis,
-        b'u' => Duration::from_micros,
-        b'n' => Duration::from_nanos,
-        _ => return Err(TimeoutError::Unit(text.into())),
+    let Some(unit) = timeout_unit(text.as_bytes()[size - 1]) else {
+        return Err(TimeoutError::Unit(text.into()));
     };
     let digits = text.get(..size - 1).unwrap_or_default();
     match digits.parse::<u64>() {

@@ -15,5 +15,6 @@ mod query;
 pub(crate) mod response;
 mod router;
 pub(crate) mod routes;
+mod spelling;
 
 pub(crate) use self::router::serve;

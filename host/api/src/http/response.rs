@@ -26,16 +26,19 @@ pub fn reply(
 }
 
 /// Like Go's `http.Redirect`, which adds an HTML body for GET and HEAD.
-pub(crate) fn redirect(method: &Method, to: &'static str) -> HttpResponse {
+pub(crate) fn redirect(method: &Method, to: HeaderValue) -> HttpResponse {
     let mut reply = if method == Method::GET || method == Method::HEAD {
         let html = HeaderValue::from_static("text/html; charset=utf-8");
-        let page = format!("<a href=\"{to}\">Temporary Redirect</a>.\n\n");
+        // A URI has no angle brackets.
+        let link =
+            String::from_utf8_lossy(to.as_bytes()).replace('&', "&amp;").replace('"', "&#34;");
+        let page = format!("<a href=\"{link}\">Temporary Redirect</a>.\n\n");
         reply(StatusCode::TEMPORARY_REDIRECT, html, page)
     } else {
         HttpResponse::default()
     };
     *reply.status_mut() = StatusCode::TEMPORARY_REDIRECT;
-    reply.headers_mut().insert(LOCATION, HeaderValue::from_static(to));
+    reply.headers_mut().insert(LOCATION, to);
     reply
 }
 

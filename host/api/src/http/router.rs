@@ -18,16 +18,20 @@ use super::health::{self, Check};
 use super::query::Query;
 use super::response::{HttpResponse, JSON, error, redirect, reply};
 use super::routes::{Guard, Route};
-use super::{console, gateway, metrics, module};
+use super::{console, gateway, metrics, module, spelling};
 use crate::backend::Backend;
 use crate::net::listener::Protocols;
 
 /// Serves one request.
 pub(crate) async fn serve<C: Backend>(
     client: Arc<Client<C>>,
-    request: Request<RequestBody>,
+    mut request: Request<RequestBody>,
 ) -> Result<HttpResponse, Infallible> {
     let http = &client.service.settings.http;
+    let route_of = |path: &str| Route::find(path, client.protocols, http.gateway).0;
+    if let Some(decoded) = spelling::decoded(request.uri(), route_of) {
+        *request.uri_mut() = decoded;
+    }
     let uri = request.uri().clone();
     let (route, rest) = Route::find(uri.path(), client.protocols, http.gateway);
     let (head, body) = request.into_parts();
@@ -44,6 +48,8 @@ pub(crate) async fn serve<C: Backend>(
     let mut reply = if has_cors && head.method == Method::OPTIONS {
         // A CORS preflight request.
         HttpResponse::default()
+    } else if let Some(cleaned) = spelling::cleaned(&uri, route_of) {
+        redirect(&head.method, cleaned)
     } else {
         dispatch(&client, route, rest, Request::from_parts(head, body)).await
     };
@@ -93,7 +99,7 @@ async fn dispatch<C: Backend>(
     let checks = Check::under(request.uri().path());
     match route {
         Route::Console => console::serve(client, request).await,
-        Route::GatewayRoot => redirect(request.method(), "/v3/"),
+        Route::GatewayRoot => redirect(request.method(), HeaderValue::from_static("/v3/")),
         Route::Gateway => gateway::serve(client, &format!("/v3/{rest}"), request).await,
         Route::ModuleCall => module::call(service, &client.connection, rest, request).await,
         Route::ModuleQuery => module::query(service, &client.connection, rest, request).await,
@@ -101,7 +107,7 @@ async fn dispatch<C: Backend>(
         Route::Vars => metrics::vars(service),
         Route::Unknown if client.has_console && is_root_page(&request) => {
             // Relative, so that it also works below the prefix of a proxy.
-            redirect(request.method(), "ui/")
+            redirect(request.method(), HeaderValue::from_static("ui/"))
         }
         Route::Grpc | Route::Unknown => not_found(),
         Route::Checks if checks.is_empty() => not_found(),

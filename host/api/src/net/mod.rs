@@ -2,8 +2,9 @@
 
 pub(crate) mod connection_limit;
 pub(crate) mod drain;
+pub(crate) mod http2;
 pub(crate) mod listener;
-pub(crate) mod ping_policy;
+pub(crate) mod malformed;
 pub(crate) mod rewind;
 pub(crate) mod socket;
 pub(crate) mod window;

@@ -145,7 +145,7 @@ fn invalid_content_type(content_type: &[u8]) -> Status {
 
 /// Validates the request headers in the same order as grpc-go. Returns the client's timeout.
 fn check_head(head: &request::Parts) -> Result<Option<Duration>, (StatusCode, Status)> {
-    let deadline = match head.headers.get("grpc-timeout").map(call::parse_timeout) {
+    let deadline = match call::timeout_header(&head.headers).map(call::parse_timeout) {
         None => None,
         Some(Ok(deadline)) => Some(deadline),
         Some(Err(reason)) => {

@@ -5,8 +5,8 @@ use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::connection::HTTP2_PREFACE;
 use crate::limits;
+use crate::net::http2::PREFACE;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
@@ -61,8 +61,8 @@ async fn garbage_closes_only_its_connection() {
         random.fill(bytes.as_mut_slice());
         let mut whole = match round % 3 {
             0 => Vec::new(),
-            1 => HTTP2_PREFACE.to_vec(),
-            _ => [HTTP2_PREFACE, &[0, 0, 0, 4, 0, 0, 0, 0, 0]].concat(),
+            1 => PREFACE.to_vec(),
+            _ => [PREFACE, &[0, 0, 0, 4, 0, 0, 0, 0, 0]].concat(),
         };
         whole.extend_from_slice(&bytes);
         send_raw(running.address, &whole).await;
@@ -77,7 +77,7 @@ async fn garbage_closes_only_its_connection() {
 }
 
 /// Encodes an HTTP/2 frame.
-fn http2_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub(super) fn http2_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = (payload.len() as u32).to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
@@ -94,7 +94,7 @@ async fn server_survives_mutated_calls() {
     headers.extend_from_slice(&[0x0f, 0x10, 16]);
     headers.extend_from_slice(b"application/grpc");
     let call = [
-        HTTP2_PREFACE,
+        PREFACE,
         &http2_frame(4, 0, 0, &[]),
         &http2_frame(1, 4, 1, &headers),
         &http2_frame(0, 1, 1, &frame(&range("k"))),
@@ -103,10 +103,10 @@ async fn server_survives_mutated_calls() {
     for _ in 0..500 {
         let mut mutated = call.clone();
         for _ in 0..random.random_range(1..4) {
-            let at = random.random_range(HTTP2_PREFACE.len()..mutated.len());
+            let at = random.random_range(PREFACE.len()..mutated.len());
             mutated[at] = random.random();
         }
-        mutated.truncate(random.random_range(HTTP2_PREFACE.len()..=mutated.len()));
+        mutated.truncate(random.random_range(PREFACE.len()..=mutated.len()));
         send_raw(running.address, &mutated).await;
     }
     assert_alive(running.address).await;
@@ -176,7 +176,7 @@ async fn idle_connections_use_little_memory() {
     for number in 0..EACH {
         silent.push(TcpStream::connect(running.address).await.unwrap());
         let mut half = TcpStream::connect(running.address).await.unwrap();
-        half.write_all(&HTTP2_PREFACE[..number % HTTP2_PREFACE.len()]).await.unwrap();
+        half.write_all(&PREFACE[..number % PREFACE.len()]).await.unwrap();
         silent.push(half);
         grpc.push(connect(running.address).await);
     }

@@ -3,7 +3,7 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::connection::HTTP2_PREFACE;
+use crate::net::http2::PREFACE;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
@@ -20,7 +20,7 @@ async fn client_that_ignores_pings_is_disconnected() {
     let alive = connect(running.address).await;
     let mut silent = TcpStream::connect(running.address).await.unwrap();
     let settings = b"\0\0\0\x04\0\0\0\0\0";
-    silent.write_all(&[HTTP2_PREFACE, settings].concat()).await.unwrap();
+    silent.write_all(&[PREFACE, settings].concat()).await.unwrap();
     let mut read = Vec::new();
     let end = tokio::time::timeout(Duration::from_secs(20), silent.read_to_end(&mut read)).await;
     end.expect("the silent client is disconnected").unwrap();
@@ -65,7 +65,7 @@ async fn calls_wait_until_the_server_is_open() {
     assert_eq!(status, "HTTP/1.1 200 OK");
     let call = tokio::spawn(async move { call(address, PUT, &put("k", 1)).await });
     let mut client = TcpStream::connect(address).await.unwrap();
-    client.write_all(HTTP2_PREFACE).await.unwrap();
+    client.write_all(PREFACE).await.unwrap();
     let mut settings = [0; 9];
     let early = client.read_exact(&mut settings);
     let early = tokio::time::timeout(Duration::from_millis(200), early).await;

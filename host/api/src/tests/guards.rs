@@ -15,10 +15,13 @@ use instar_config::{Config, Invocation, ListenerKind};
 use instar_net::tls::Connector;
 use instar_raft::peer_service::serve_routes;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::bad_clients::http2_frame;
 use super::*;
 use crate::grpc::descriptors;
 use crate::http::routes::{Guard, PATHS, Route};
+use crate::net::http2::PREFACE;
 
 const LISTED: &str = "https://listed.test:8443";
 
@@ -322,6 +325,38 @@ async fn every_route_on_every_listener_admits_only_its_pages() {
             }
         }
     }
+}
+
+/// h2 rejects such an `:authority`, so the checks get a replacement for it.
+#[tokio::test]
+async fn invalid_authority_is_the_origin_of_no_page() {
+    let member =
+        Member::start(&ListenerKind::ALL, "https", None, &["--auto-tls", "--peer-auto-tls"]);
+    let connector = Connector::new(&member.config.security.peers).unwrap();
+    for (path, refusal) in [("/ui/api/diff", "its own pages"), ("/instar/v1/modules/a/b", "--cors")]
+    {
+        for origin in ["https://a{b}", "https://localhost", "https://"] {
+            let mut block = b"\x83\x87\x01\x04a{b}".to_vec();
+            for (name, value) in [(":path", path), ("host", "localhost"), ("origin", origin)] {
+                block.push(0);
+                for text in [name, value] {
+                    block.push(text.len() as u8);
+                    block.extend_from_slice(text.as_bytes());
+                }
+            }
+            let stream = TcpStream::connect(member.address(Role::Http)).await.unwrap();
+            let mut stream = connector.connect("localhost", stream).await.unwrap();
+            let sent = [PREFACE, &http2_frame(4, 0, 0, &[]), &http2_frame(1, 5, 1, &block)];
+            stream.write_all(&sent.concat()).await.unwrap();
+            let mut received = Vec::new();
+            while !String::from_utf8_lossy(&received).contains(refusal) {
+                let read =
+                    tokio::time::timeout(Duration::from_secs(30), stream.read_buf(&mut received));
+                assert!(matches!(read.await, Ok(Ok(1..))), "{path} from {origin}: {received:?}");
+            }
+        }
+    }
+    member.server.stop(Duration::ZERO);
 }
 
 #[test]

@@ -280,7 +280,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Duration,
         "5s",
         "Minimum interval between a client's pings. A connection that pings more often is \
-         closed. 0 selects gRPC's default of 5m.",
+         closed, unless its port serves both gRPC and HTTP with TLS, as in etcd. 0 selects gRPC's \
+         default of 5m.",
     ),
     flag(
         "grpc-keepalive-interval",

@@ -16,11 +16,12 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use instar_api::Protocols;
 use instar_api::proxying::{
-    self, Detached, HttpResponse, JSON, Port, TEXT, check_host, check_origin, error,
-    gateway_unavailable, reply, secure,
+    self, Detached, HTTP1_HEADERS, HttpResponse, Inspected, JSON, Port, TEXT, check_host,
+    check_origin, error, gateway_unavailable, reply, report_http1, secure,
 };
 use instar_config::{HttpConfig, logging};
 use instar_etcd::majority::{NO_UPSTREAM, VOTERS_HEADER};
+use instar_net::socket::remote;
 use instar_net::tls::Acceptor;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
@@ -63,6 +64,7 @@ impl Proxy {
         let mut stopped = self.stopped.clone();
         let was_stopped = *stopped.borrow_and_update();
         let Ok(stream) = stream.attach() else { return };
+        let address = remote(&stream);
         let Some(stream) = secure(self.acceptor.as_ref(), stream, port.transport).await else {
             return;
         };
@@ -89,15 +91,20 @@ impl Proxy {
         });
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder.http1().timer(TokioTimer::new()).header_read_timeout(limits::FIRST_BYTES_TIMEOUT);
+        builder.http1().max_headers(HTTP1_HEADERS);
         builder
             .http2()
             .initial_stream_window_size(limits::CALL_WINDOW_BYTES)
             .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
             .max_concurrent_streams(limits::CONCURRENT_CALLS)
             .max_header_list_size(limits::HEADER_LIST_BYTES);
+        let io = TokioIo::new(Inspected::new(stream, address, None));
         tokio::select! {
-            served = builder.serve_connection(TokioIo::new(stream), service) => {
+            served = builder.serve_connection(io, service) => {
                 if let Err(error) = served {
+                    if let Some(error) = error.downcast_ref() {
+                        report_http1(address, error);
+                    }
                     logging::debug!(%error, "a forwarded connection failed");
                 }
             }
@@ -130,7 +137,9 @@ impl Client {
             });
         }
         let has_upstream = self.proxy.upstream.borrow().is_some();
-        let is_api = |path: &str| path == "/version" || path.starts_with("/v3");
+        // etcd redirects a path that starts with two slashes.
+        let is_api =
+            |path: &str| path == "/version" || path.starts_with("/v3") || path.starts_with("//");
         match request.uri().path() {
             "/health" if has_upstream => {
                 reply(StatusCode::OK, JSON, r#"{"health":"true","reason":""}"#)

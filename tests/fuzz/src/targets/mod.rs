@@ -4,6 +4,7 @@ mod bbolt;
 mod etcd_wal;
 mod grpc;
 mod guest_output;
+mod http2;
 mod json;
 mod log;
 mod module_calls;
@@ -23,11 +24,12 @@ pub struct Target {
     pub check: fn(&[u8]) -> bool,
 }
 
-pub static TARGETS: [Target; 12] = [
+pub static TARGETS: [Target; 13] = [
     bbolt::TARGET,
     etcd_wal::TARGET,
     grpc::TARGET,
     guest_output::TARGET,
+    http2::TARGET,
     json::TARGET,
     log::TARGET,
     module_calls::TARGET,

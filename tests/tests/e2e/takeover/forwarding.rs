@@ -18,7 +18,7 @@ use super::{
     Files, REFUSAL_TIMEOUT, TOOK_OVER, doctor_prints, etcd, is_forwarded, put, replace,
     replace_and_forward, replace_the_rest, server, without, without_etcd,
 };
-use crate::raw::{http, http_with};
+use crate::raw::{check_health_with_two_addresses, http, http_with};
 use crate::restore::AS_ROOT;
 use tests::certificates::{Authority, Identity};
 
@@ -55,6 +55,7 @@ async fn forward_until_the_majority(ctx: TestContext, release: Release) -> Resul
     let files = Files::of(first)?;
     replace_and_forward(first).await?;
     must_serve_http(first, &metrics).await?;
+    check_health_with_two_addresses(&first.address).await?;
     put(first, "forwarded", "").await?;
     let client = first.client();
     let renewed = first.retry_until_ok(async || client.keep_alive(LEASE).await).await?;

@@ -34,7 +34,7 @@ use super::client::Client;
 use super::loopback::Loopback;
 use super::response::{BoxedBody, HttpResponse, JSON, reply};
 use crate::backend::MemberBackend;
-use crate::grpc::call::parse_timeout;
+use crate::grpc::call::{timeout_header, timeout_unit};
 use crate::grpc::status::{Code, Status};
 
 /// The timer resolution. A shorter timeout counts as already expired.
@@ -151,17 +151,33 @@ fn metadata(headers: &HeaderMap) -> Result<HeaderMap, Status> {
             metadata.insert(name, value.clone());
         }
     }
-    if let Some(timeout) = headers.get("grpc-timeout") {
-        let deadline = parse_timeout(timeout).map_err(|_| {
+    if let Some(timeout) = timeout_header(headers) {
+        let deadline = parse_long_timeout(timeout).ok_or_else(|| {
             let text = String::from_utf8_lossy(timeout.as_bytes());
             Status::new(Code::InvalidArgument, format!("invalid grpc-timeout: {text}"))
         })?;
         if deadline < TIMER_STEP {
             return Err(Status::new(Code::DeadlineExceeded, "context deadline exceeded"));
         }
-        metadata.insert("grpc-timeout", timeout.clone());
+        metadata.insert("grpc-timeout", format_timeout(deadline));
     }
     Ok(metadata)
+}
+
+/// Unlike gRPC, the gateway accepts a plus sign and any number of digits.
+fn parse_long_timeout(value: &HeaderValue) -> Option<Duration> {
+    let (unit, amount) = value.as_bytes().split_last()?;
+    Some(timeout_unit(*unit)?(str::from_utf8(amount).ok()?.parse().ok()?))
+}
+
+/// In gRPC's eight digits, which hold a day in milliseconds and three years in seconds.
+fn format_timeout(timeout: Duration) -> HeaderValue {
+    const AMOUNT_MAX: u64 = 99_999_999;
+    let text = match u64::try_from(timeout.as_millis()) {
+        Ok(milliseconds @ ..=AMOUNT_MAX) => format!("{milliseconds}m"),
+        _ => format!("{}S", timeout.as_secs().min(AMOUNT_MAX)),
+    };
+    HeaderValue::try_from(text).expect("digits and a letter")
 }
 
 fn ok(body: Vec<u8>) -> HttpResponse {

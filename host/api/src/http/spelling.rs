@@ -1,0 +1,92 @@
+//! Other spellings of the paths of etcd's endpoints, which Go's HTTP router accepts.
+//!
+//! Invariant: both the path and its usual spelling belong to etcd's part of the routes. So no
+//! spelling leads to or from the console or a module, and no redirect leaves the server.
+
+use http::uri::PathAndQuery;
+use http::{HeaderValue, Uri};
+use percent_encoding::percent_decode_str;
+
+use super::routes::{Guard, Route};
+
+/// The URI without percent-encoding in its path, if it has any. Go serves both alike.
+pub(super) fn decoded(uri: &Uri, route_of: impl Fn(&str) -> Route) -> Option<Uri> {
+    if !uri.path().contains('%') {
+        return None;
+    }
+    let path = percent_decode_str(uri.path()).decode_utf8().ok()?;
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(respelled(uri, &path, route_of)?);
+    Uri::from_parts(parts).ok()
+}
+
+/// Where Go redirects a path with `//`, `.` or `..`. A client sends `//v3/kv/put` if its endpoint
+/// ends with a slash.
+pub(super) fn cleaned(uri: &Uri, route_of: impl Fn(&str) -> Route) -> Option<HeaderValue> {
+    if !uri.path().contains("//") && !uri.path().contains("/.") {
+        return None;
+    }
+    let mut segments = vec![""];
+    for segment in uri.path().split('/') {
+        match segment {
+            ".." => segments.truncate((segments.len() - 1).max(1)),
+            "" | "." => {}
+            name => segments.push(name),
+        }
+    }
+    if uri.path().ends_with('/') {
+        segments.push("");
+    }
+    respelled(uri, &segments.join("/"), route_of)?.as_str().parse().ok()
+}
+
+fn respelled(uri: &Uri, path: &str, route_of: impl Fn(&str) -> Route) -> Option<PathAndQuery> {
+    let routes = [route_of(uri.path()), route_of(path)];
+    let is_for_etcd = routes.iter().all(|it| it.guard() == Guard::Etcd);
+    if !is_for_etcd
+        || routes[1] == Route::Unknown
+        || path == uri.path()
+        || path.contains(['?', '#'])
+    {
+        return None;
+    }
+    match uri.query() {
+        Some(query) => format!("{path}?{query}").parse().ok(),
+        None => path.parse().ok(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::listener::Protocols;
+
+    fn route_of(path: &str) -> Route {
+        Route::find(path, Protocols::Everything, true).0
+    }
+
+    #[test]
+    fn only_paths_of_etcd_are_respelled() {
+        for (sent, expected) in [
+            ("//v3/kv/put?a=//", Some("/v3/kv/put?a=//")),
+            ("/../a/.././v3//", Some("/v3/")),
+            ("/v3/kv/.put", None),
+            ("//other.test/", None),
+            ("//ui/api/backup", None),
+            ("/ui/../version", None),
+        ] {
+            let found = cleaned(&sent.parse().unwrap(), route_of);
+            assert_eq!(found.as_ref().map(|it| it.to_str().unwrap()), expected, "{sent}");
+        }
+        for (sent, expected) in [
+            ("https://host/%68ealth?a=%20", Some("https://host/health?a=%20")),
+            ("/v3/kv/put%3Fa", None),
+            ("/v3/%zz", None),
+            ("/%75i/api/backup", None),
+            ("/instar/v1/modules/a/%62", None),
+        ] {
+            let found = decoded(&sent.parse().unwrap(), route_of);
+            assert_eq!(found.map(|it| it.to_string()).as_deref(), expected, "{sent}");
+        }
+    }
+}
