@@ -1,5 +1,5 @@
 //! Builds the real etcd binaries from the Go module in `tests/etcd`, which pins their version,
-//! and the servers of older releases from the modules beside it.
+//! and the programs of older releases from the modules beside it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -43,9 +43,11 @@ pub fn programs() -> Result<Programs, EtcdError> {
     Ok(Programs { server, etcdctl, etcdutl, benchmark })
 }
 
-/// A release of etcd whose clusters Instar takes over.
+/// A release of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Release {
+    /// The only one whose clusters Instar does not take over.
+    V3_4,
     V3_5_0,
     /// One of the releases that leave stale members in their database.
     V3_5_15,
@@ -56,7 +58,7 @@ pub enum Release {
 }
 
 impl Release {
-    /// The newest release of each minor version.
+    /// The newest release of each minor version that Instar takes over.
     pub const ALL: [Self; 3] = [Self::V3_5, Self::V3_6, Self::V3_7];
     /// The same without the release of `programs`.
     pub const OLDER: [Self; 2] = [Self::V3_5, Self::V3_6];
@@ -68,6 +70,7 @@ impl Release {
 
     pub fn minor(self) -> u32 {
         match self {
+            Self::V3_4 => 4,
             Self::V3_5_0 | Self::V3_5_15 | Self::V3_5 => 5,
             Self::V3_6 => 6,
             Self::V3_7 => 7,
@@ -76,16 +79,34 @@ impl Release {
 
     /// The server's binary, built once per run, or the build error.
     pub fn server(self) -> Result<PathBuf, String> {
-        static BUILT: [OnceLock<Result<PathBuf, String>>; 4] = [const { OnceLock::new() }; 4];
+        self.program(Tool::Server)
+    }
+
+    /// The same for its `etcdctl`, which has that release's Go client. The module of 3.5.15 has none.
+    pub fn etcdctl(self) -> Result<PathBuf, String> {
+        self.program(Tool::Etcdctl)
+    }
+
+    fn program(self, tool: Tool) -> Result<PathBuf, String> {
+        type Built = OnceLock<Result<PathBuf, String>>;
+        static BUILT: [[Built; 3]; 5] = [const { [const { OnceLock::new() }; 3] }; 5];
+        let (package, name) = PACKAGES[tool as usize];
         let (module, directory) = match self {
+            Self::V3_4 => ("etcd-3.4", "etcd-3.4.13"),
             Self::V3_5_0 => ("etcd-3.5.0", "etcd-3.5.0"),
             Self::V3_5_15 => ("etcd-3.5.15", "etcd-3.5.15"),
             Self::V3_5 => ("etcd-3.5", "etcd-3.5.37"),
             Self::V3_6 => ("etcd-3.6", "etcd-3.6.18"),
-            Self::V3_7 => return crate::cluster::etcd_programs().map(|it| it.server.clone()),
+            Self::V3_7 => {
+                return crate::cluster::etcd_programs().map(|it| it.server.with_file_name(name));
+            }
         };
-        let built = BUILT[self as usize].get_or_init(|| {
-            let (package, name) = PACKAGES[0];
+        let package = match (self, tool) {
+            (Self::V3_4, Tool::Server) => "go.etcd.io/etcd",
+            (Self::V3_4, Tool::Etcdctl) => "go.etcd.io/etcd/etcdctl",
+            _ => package,
+        };
+        let built = BUILT[self as usize][tool as usize].get_or_init(|| {
             let binary = target_dir().join(directory).join(name);
             build(module, package, &binary).map(|()| binary).map_err(|error| error.to_string())
         });
@@ -93,15 +114,17 @@ impl Release {
     }
 }
 
+/// An index into `PACKAGES`.
+#[derive(Clone, Copy)]
+enum Tool {
+    Server,
+    Etcdctl,
+    Etcdutl,
+}
+
 /// The `etcdutl` of 3.5.15, built once per run, or the build error.
 pub fn etcdutl_3_5() -> Result<PathBuf, String> {
-    static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    let built = BUILT.get_or_init(|| {
-        let (package, name) = PACKAGES[2];
-        let binary = target_dir().join("etcd-3.5.15").join(name);
-        build("etcd-3.5.15", package, &binary).map(|()| binary).map_err(|error| error.to_string())
-    });
-    built.clone()
+    Release::V3_5_15.program(Tool::Etcdutl)
 }
 
 /// The program in `tests/etcd/exchanges`, built once per run, or the build error.
@@ -128,7 +151,7 @@ fn build(module: &str, package: &'static str, binary: &Path) -> Result<(), EtcdE
 }
 
 /// Cargo's target directory, found from the running binary in `<target>/<profile>`.
-fn target_dir() -> PathBuf {
+pub fn target_dir() -> PathBuf {
     let program = std::env::current_exe().unwrap_or_default();
     let above = program.ancestors().find(|path| path.join("CACHEDIR.TAG").exists());
     let fallback = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target");

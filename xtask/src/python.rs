@@ -4,8 +4,9 @@ use std::process::Command;
 
 use crate::setup;
 
-const TOOLS: [&str; 2] = ["ruff==0.17.8", "mypy==2.5.0"];
-const DIRECTORIES: [&str; 3] = ["examples/workers", "tests/hosts", "tests/kubeadm"];
+const TOOLS: [&str; 3] = ["ruff==0.17.8", "mypy==2.5.0", "types-grpcio==1.86.1.20261226"];
+const DIRECTORIES: [&str; 4] =
+    ["examples/workers", "tests/grpc-python", "tests/hosts", "tests/kubeadm"];
 
 pub fn run() -> Result<(), String> {
     let tools = setup::target_directory().join("python-tools");

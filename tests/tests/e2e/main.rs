@@ -55,6 +55,7 @@ mod modules;
 mod modules_go;
 mod modules_ts;
 mod networks;
+mod old_clients;
 mod otel_tracing;
 mod overload;
 mod own_machine;
@@ -174,6 +175,10 @@ const CASES: &[Case] = &tests::cases![
     migration::etcd_is_a_standby_of_instar,
     migration::instar_is_a_standby_of_etcd: slow,
     migration::drop_auth_omits_users,
+    migration::etcd_3_4_is_migrated: slow,
+    migration::etcd_3_4_is_migrated_with_its_users: slow,
+    migration::instar_is_a_standby_of_etcd_3_4: slow,
+    migration::etcd_3_4_is_a_standby_of_instar: slow,
     deployment_tools::installers_form_clusters,
     deployment_tools::kubeadm_upgrades_a_founder_that_rejoined,
     deployment_tools::bitnami_learns_whether_a_member_belongs,
@@ -365,6 +370,7 @@ fn main() -> ExitCode {
         module_faults::CASES,
         module_settings::CASES,
         networks::CASES,
+        old_clients::CASES,
         recovery::CASES,
         releases::CASES,
         safeguards::CASES,

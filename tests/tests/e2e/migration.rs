@@ -1,6 +1,7 @@
 //! Tests of migration: from etcd to Instar with `migrate` or a backup, and back to etcd with a
 //! backup.
 
+mod etcd_3_4;
 mod live;
 pub mod process;
 pub mod standby;
@@ -21,6 +22,10 @@ use tests::{needs_etcd, needs_instar};
 
 use super::restore::{AS_ROOT, Content, enable_auth, etcdctl, restored, save, start_migration};
 
+pub use etcd_3_4::{
+    etcd_3_4_is_a_standby_of_instar, etcd_3_4_is_migrated, etcd_3_4_is_migrated_with_its_users,
+    instar_is_a_standby_of_etcd_3_4,
+};
 pub use live::live_cluster_is_migrated;
 pub use standby::{etcd_is_a_standby_of_instar, instar_is_a_standby_of_etcd};
 

@@ -63,6 +63,8 @@ const SERVER_CRATES: [&str; 5] = ["host", "instar-api", "instar-net", "instar-no
 /// They have their own step, so that a release need not repeat the others when a page changes.
 const PAGE_TESTS: [&str; 5] =
     ["tidy::", "programs::tests::", "tests::flags_page::", "tests::page::", "tests::resources::"];
+const OLDER_ETCDS: [&str; 5] =
+    ["tests/etcd-3.4", "tests/etcd-3.5.0", "tests/etcd-3.5.15", "tests/etcd-3.5", "tests/etcd-3.6"];
 
 const fn step(
     name: &'static str,
@@ -86,8 +88,8 @@ pub const STEPS: &[Step] = &[
     step("etcd", (Default, Background), "compiles the real etcd, for comparisons", || {
         build_etcd(&["tests/etcd"])
     }),
-    step("etcd-older", (Full, Background), "compiles older releases of etcd", || {
-        build_etcd(&["tests/etcd-3.5", "tests/etcd-3.5.15", "tests/etcd-3.6"])
+    step("etcd-older", (Full, Background), "compiles older releases of etcd and etcdctl", || {
+        build_etcd(&OLDER_ETCDS)
     }),
     step("unit-pages", (Default, Unit), "the source rules, and unit tests that read pages", || {
         setup::run(other_unit_tests(&[]).args(PAGE_TESTS))

@@ -72,19 +72,11 @@ fn keep_alive_in_background(client: Client, id: i64) -> JoinHandle<()> {
 
 /// Writes leased keys interleaved with other keys, and one contiguous prefix.
 async fn write_keys(client: &Client) -> Result<()> {
-    for id in [HELD, REVOKED, ABANDONED] {
-        client.grant(id, LEASE_TTL_S).await?;
-    }
     for number in 0..KEYS {
         client.put_leased(&format!("mixed/{number:04}/a"), REVOKED).await?;
         client.put_leased(&format!("mixed/{number:04}/b"), ABANDONED).await?;
         client.put(&format!("mixed/{number:04}/c"), "stays").await?;
         client.put(&format!("whole/{number:04}"), "goes").await?;
-        if number % 100 == 0 {
-            for id in [HELD, REVOKED, ABANDONED] {
-                client.keep_alive(id).await?;
-            }
-        }
     }
     client.put_leased("held", HELD).await?;
     Ok(())
@@ -95,9 +87,12 @@ pub async fn live_cluster_is_migrated(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx, "creates Instar data directories");
     let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     let old = etcd.client(0);
-    write_keys(&old).await?;
+    for id in [HELD, REVOKED, ABANDONED] {
+        old.grant(id, LEASE_TTL_S).await?;
+    }
     let [_, _, abandoned] =
         [HELD, REVOKED, ABANDONED].map(|id| keep_alive_in_background(old.clone(), id));
+    write_keys(&old).await?;
     let writer = Writer::start(old.clone());
     let mut cluster = ClusterSpec::new(Program::Instar, 3, &ctx.directory.join("new")).prepare()?;
     let mut words = migrate_arguments(&etcd, &cluster, true);

@@ -23,7 +23,7 @@ pub const LEASE: i64 = 7;
 const LEASE_TTL_S: i64 = 7_200;
 const COMPACTED: i64 = 20;
 /// A revision that has not been compacted.
-const PAST: i64 = 30;
+pub const PAST: i64 = 30;
 
 /// Writes a history with deletions and a compaction, leases, and a user with a role.
 pub async fn populate(client: &Client) -> Result<()> {

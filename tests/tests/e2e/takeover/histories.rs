@@ -351,7 +351,7 @@ pub fn use_release(member: &mut Member, release: Release) -> Result<()> {
     member.binary = server(release)?;
     member.flags.retain(|flag| !flag.contains("snapshot-catchup-entries"));
     member.flags.extend(match release {
-        Release::V3_5_0 => None,
+        Release::V3_4 | Release::V3_5_0 => None,
         Release::V3_5_15 | Release::V3_5 => {
             Some("--experimental-snapshot-catchup-entries=5".into())
         }

@@ -59,6 +59,10 @@ pub async fn five_members_under_load(ctx: TestContext) -> Result<Verdict> {
     run(&ctx, 5, Order::Rolling, &Release::ALL).await
 }
 
+pub async fn one_older_member_under_load(ctx: TestContext) -> Result<Verdict> {
+    run(&ctx, 1, Order::AtOnce, &Release::OLDER).await
+}
+
 pub async fn older_etcd_under_load(ctx: TestContext) -> Result<Verdict> {
     run(&ctx, 3, Order::Rolling, &Release::OLDER).await
 }

@@ -4,7 +4,8 @@
 mod access;
 mod clients;
 mod control_plane;
-mod facts;
+mod etcd_3_4;
+pub mod facts;
 mod forwarding;
 mod histories;
 mod load;
@@ -38,6 +39,9 @@ use self::clients::{
 pub use self::control_plane::{
     control_plane_keeps_running, control_plane_moves_to_instar_and_back,
 };
+use self::etcd_3_4::{
+    backups_move_from_etcd_3_4_and_back, etcd_3_4_builds, etcd_3_4_is_refused_until_it_is_upgraded,
+};
 use self::forwarding::{
     certificate_callers_are_not_forwarded, member_forwards_to_etcd_3_6,
     member_forwards_until_the_majority, member_forwards_with_its_client_certificate,
@@ -49,7 +53,8 @@ use self::histories::{
 };
 use self::load::{
     five_members_under_load, older_etcd_at_once_under_load, older_etcd_under_load,
-    one_member_under_load, three_members_at_once_under_load, three_members_under_load,
+    one_member_under_load, one_older_member_under_load, three_members_at_once_under_load,
+    three_members_under_load,
 };
 use self::logs::{
     damaged_files_are_refused, every_kind_of_entry_is_replayed, lagging_member_loses_no_write,
@@ -64,8 +69,9 @@ use self::recorded::{
     older_etcds_write_their_directories, recorded_directories_of_older_etcds_are_taken_over,
 };
 use self::refusals::{
-    cluster_that_split_from_etcd_is_not_joined, flags_are_refused_before_the_fence,
-    majority_that_etcd_contradicts_is_refused, relative_directories_are_taken_over,
+    backup_in_place_of_the_database_is_refused, cluster_that_split_from_etcd_is_not_joined,
+    flags_are_refused_before_the_fence, majority_that_etcd_contradicts_is_refused,
+    relative_directories_are_taken_over,
 };
 use self::rehearsal::{
     copy_never_forwards, copy_with_the_original_flags_waits_and_is_refused,
@@ -74,7 +80,8 @@ use self::rehearsal::{
 };
 use self::state::{
     etcd_3_5_is_taken_over_and_put_back, etcd_3_6_is_taken_over_and_put_back,
-    etcd_3_7_is_taken_over_and_put_back, restored_directories_are_taken_over,
+    etcd_3_7_is_taken_over_and_put_back, older_etcds_exit_on_the_fenced_files_of_3_7,
+    restored_directories_are_taken_over,
 };
 use crate::takeover;
 use crate::watch::REQUEST_TIMEOUT;
@@ -85,7 +92,11 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::etcd_3_5_is_taken_over_and_put_back: slow,
     takeover::etcd_3_6_is_taken_over_and_put_back: slow,
     takeover::etcd_3_7_is_taken_over_and_put_back: main,
+    takeover::older_etcds_exit_on_the_fenced_files_of_3_7: slow,
     takeover::restored_directories_are_taken_over,
+    takeover::etcd_3_4_builds: compiling slow,
+    takeover::etcd_3_4_is_refused_until_it_is_upgraded: slow,
+    takeover::backups_move_from_etcd_3_4_and_back: slow,
     takeover::member_forwards_until_the_majority,
     takeover::member_forwards_to_etcd_3_6: slow,
     takeover::member_forwards_with_its_client_certificate,
@@ -106,6 +117,7 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::majority_that_etcd_contradicts_is_refused,
     takeover::cluster_that_split_from_etcd_is_not_joined,
     takeover::flags_are_refused_before_the_fence,
+    takeover::backup_in_place_of_the_database_is_refused,
     takeover::relative_directories_are_taken_over,
     takeover::manual_steps_keep_locks_and_watches,
     takeover::leases_last_while_a_voter_runs_etcd,
@@ -121,6 +133,7 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::three_members_under_load,
     takeover::three_members_at_once_under_load,
     takeover::five_members_under_load: slow,
+    takeover::one_older_member_under_load: slow,
     takeover::older_etcd_under_load: slow,
     takeover::older_etcd_at_once_under_load: slow,
 ];
@@ -161,7 +174,7 @@ async fn older_etcd_releases_build(_: TestContext) -> Result<Verdict> {
 }
 
 /// The verdict of a case if this server cannot be built.
-fn without(release: Release) -> Option<Verdict> {
+pub fn without(release: Release) -> Option<Verdict> {
     release.server().err().map(Verdict::Skipped)
 }
 
@@ -178,7 +191,7 @@ fn server(release: Release) -> Result<PathBuf> {
     release.server().map_err(anyhow::Error::msg)
 }
 
-fn etcd(release: Release, members: usize, directory: &Path) -> Result<ClusterSpec> {
+pub fn etcd(release: Release, members: usize, directory: &Path) -> Result<ClusterSpec> {
     let spec = ClusterSpec::new(Program::Etcd, members, directory).with_binary(&server(release)?);
     Ok(spec.flag("bcrypt-cost", 4))
 }

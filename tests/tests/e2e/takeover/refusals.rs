@@ -140,6 +140,38 @@ pub async fn flags_are_refused_before_the_fence(ctx: TestContext) -> Result<Verd
     Ok(Verdict::Passed)
 }
 
+/// etcd serves such a directory. The member that made the backup has no WAL in its own either.
+pub async fn backup_in_place_of_the_database_is_refused(ctx: TestContext) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    let spec = etcd(Release::V3_7, 1, &ctx.directory)?;
+    let mut cluster = spec.flag("wal-dir", text(&ctx.directory.join("wal"))).start().await?;
+    let member = &mut cluster.members[0];
+    put(member, "key", "saved").await?;
+    let backup = ctx.directory.join("backup.db");
+    Ctl::instarctl()?.of(member).save(&backup).await?;
+    member.terminate().await?;
+    member.flags.retain(|flag| !flag.starts_with("--wal-dir"));
+    must_be_refused(member, "has no WAL files").await?;
+    ensure!(member.log().contains("if etcd ran with --wal-dir"), "{}", member.log());
+
+    let snap = member.data_directory.join("member/snap");
+    fs::remove_dir_all(&member.data_directory)?;
+    fs::create_dir_all(&snap)?;
+    fs::copy(&backup, snap.join("db"))?;
+    must_be_refused(member, "db is a backup").await?;
+    let log = member.log();
+    ensure!(log.contains("`instarctl snapshot restore`") && !log.contains("--wal-dir"), "{log}");
+
+    fs::remove_dir_all(&member.data_directory)?;
+    Ctl::instarctl()?.restore(&cluster, &backup, &[]).await?;
+    cluster.start_all().await?;
+    let found = cluster.client(0).get("key").await?.kvs;
+    ensure!(found.len() == 1 && found[0].value == "saved", "{found:?}");
+    Ok(Verdict::Passed)
+}
+
 /// Both directories are bare names in the working directory.
 pub async fn relative_directories_are_taken_over(ctx: TestContext) -> Result<Verdict> {
     if let Some(skipped) = without_etcd() {

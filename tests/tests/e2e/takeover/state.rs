@@ -20,20 +20,29 @@ use super::{
 use crate::restore::AS_ROOT;
 
 pub async fn etcd_3_5_is_taken_over_and_put_back(ctx: TestContext) -> Result<Verdict> {
-    take_over_and_put_back(&ctx, Release::V3_5).await
+    take_over_and_put_back(&ctx, Release::V3_5, &Release::ALL).await
 }
 
 pub async fn etcd_3_6_is_taken_over_and_put_back(ctx: TestContext) -> Result<Verdict> {
-    take_over_and_put_back(&ctx, Release::V3_6).await
+    take_over_and_put_back(&ctx, Release::V3_6, &Release::ALL).await
 }
 
 pub async fn etcd_3_7_is_taken_over_and_put_back(ctx: TestContext) -> Result<Verdict> {
-    take_over_and_put_back(&ctx, Release::V3_7).await
+    take_over_and_put_back(&ctx, Release::V3_7, &[Release::V3_7]).await
 }
 
-/// Three members with authentication and an alarm. The second has a `--wal-dir`.
-async fn take_over_and_put_back(ctx: &TestContext, release: Release) -> Result<Verdict> {
-    if let Some(skipped) = without(release) {
+pub async fn older_etcds_exit_on_the_fenced_files_of_3_7(ctx: TestContext) -> Result<Verdict> {
+    take_over_and_put_back(&ctx, Release::V3_7, &Release::OLDER).await
+}
+
+/// Three members with authentication and an alarm. The second has a `--wal-dir`. Each release in
+/// `fenced_out` is started on the fenced files.
+async fn take_over_and_put_back(
+    ctx: &TestContext,
+    release: Release,
+    fenced_out: &[Release],
+) -> Result<Verdict> {
+    if let Some(skipped) = fenced_out.iter().copied().chain([release]).find_map(without) {
         return Ok(skipped);
     }
     // etcd takes snapshots, so the WAL does not have to be read from its start.
@@ -68,7 +77,7 @@ async fn take_over_and_put_back(ctx: &TestContext, release: Release) -> Result<V
 
     cluster.kill_all();
     for member in &mut cluster.members[..2] {
-        etcd_must_exit(member, release).await?;
+        etcd_must_exit(member, fenced_out).await?;
     }
     cluster.start_all().await?;
     after.must_be_in(&mut cluster).await.context("after etcd was started on fenced files")?;
@@ -84,9 +93,9 @@ async fn take_over_and_put_back(ctx: &TestContext, release: Release) -> Result<V
     Ok(Verdict::Passed)
 }
 
-/// Starts the release of etcd that wrote the files of a stopped member on them, and each later one.
-async fn etcd_must_exit(member: &mut Member, writer: Release) -> Result<()> {
-    for release in Release::ALL.into_iter().filter(|release| *release >= writer) {
+/// Starts each of these releases of etcd on the files of a stopped member.
+async fn etcd_must_exit(member: &mut Member, releases: &[Release]) -> Result<()> {
+    for &release in releases {
         member.binary = server(release)?;
         member.spawn()?;
         let status = member.wait_exit(READY_TIMEOUT).await?.status;
