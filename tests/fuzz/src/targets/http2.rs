@@ -43,9 +43,9 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// What a client sends whose first request has the header block `first`.
-fn connection(first: &[u8], input: &[u8]) -> Vec<u8> {
+fn connection<'a>(first: &[u8], parts: impl Iterator<Item = (u8, &'a [u8])>) -> Vec<u8> {
     let mut sent = [PREFACE, &frame(4, 0, 0, b""), &frame(1, 4, 1, first)].concat();
-    for (stream, (kind, part)) in (3..).step_by(2).zip(parts(input)) {
+    for (stream, (kind, part)) in (3..).step_by(2).zip(parts) {
         let (start, rest) = part.split_at(part.len() / 2);
         match kind {
             BLOCK => sent.extend(frame(1, 4, stream, part)),
@@ -60,8 +60,8 @@ fn connection(first: &[u8], input: &[u8]) -> Vec<u8> {
 }
 
 fn check(input: &[u8]) -> bool {
-    let usual = connection(USUAL, input);
-    let unusual = connection(UNUSUAL, input);
+    let usual = connection(USUAL, parts(input));
+    let unusual = connection(UNUSUAL, parts(input));
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_time().build().expect("a runtime").block_on(async {
         for sent in [&usual, &unusual] {
@@ -70,20 +70,18 @@ fn check(input: &[u8]) -> bool {
             // An error discards what the same read has brought.
             assert!(whole == divided || whole.is_empty());
         }
-        let expected = requests(socket(&usual)).await;
-        let has_only_blocks = parts(input).all(|(kind, _)| kind <= SPLIT_BLOCK);
-        let is_accepted = |found: &[Head]| {
-            found.len() == parts(input).filter(|(kind, _)| *kind <= SPLIT_BLOCK).count()
-        };
-        // Instar has no use for CONNECT, and rejects it for its missing path.
-        let has_connect = expected.iter().any(|(method, ..)| method == Method::CONNECT);
-        let has_paths = expected.iter().all(|(_, path, _)| !path.is_empty());
-        if has_only_blocks && is_accepted(&expected) && has_paths && !has_connect {
+        // In a block that is split, h2 overlooks some invalid fields.
+        let blocks = || parts(input).filter(|(kind, _)| *kind <= SPLIT_BLOCK);
+        let unsplit = connection(USUAL, blocks().map(|(_, block)| (BLOCK, block)));
+        let expected = requests(socket(&unsplit)).await;
+        let has_only_blocks = blocks().count() == parts(input).count();
+        let is_accepted = expected.len() == blocks().count();
+        if has_only_blocks && is_accepted {
             for sent in [&usual, &unusual] {
                 assert_eq!(requests(Inspected::new(socket(sent), None, None)).await, expected);
             }
         }
-        is_accepted(&expected)
+        is_accepted
     })
 }
 

@@ -26,8 +26,8 @@ pub(super) enum Fault {
     Value(String),
     #[error("the header {0:?} is repeated, or follows an ordinary header")]
     Position(String),
-    #[error("the header {0:?} is missing")]
-    Missing(&'static str),
+    #[error("the header \":method\" is missing")]
+    NoMethod,
     #[error("the headers have {0} bytes; keep them below {limit}", limit = limits::HEADER_LIST_BYTES)]
     TooLarge(usize),
 }
@@ -165,14 +165,12 @@ impl Review {
         } else {
             self.block.append(&mut self.lengths);
         }
-        // Trailers have no pseudo-headers.
-        if !self.has_pseudo.contains(&true) {
+        // Trailers and CONNECT have no path, and need no scheme.
+        if !self.has_pseudo[Pseudo::Path as usize] {
             return Ok(());
         }
-        for (pseudo, name) in [(Pseudo::Method, ":method"), (Pseudo::Path, ":path")] {
-            if !self.has_pseudo[pseudo as usize] {
-                return Err(Fault::Missing(name));
-            }
+        if !self.has_pseudo[Pseudo::Method as usize] {
+            return Err(Fault::NoMethod);
         }
         if !self.has_pseudo[Pseudo::Scheme as usize] {
             let mut others = std::mem::take(&mut self.block);

@@ -100,14 +100,16 @@ impl Decoder {
         mut block: &[u8],
         mut found: impl FnMut(Field<'_>),
     ) -> Result<usize, BlockError> {
-        while let Some(0x20..0x40) = block.first() {
-            let capacity = integer(&mut block, 5).filter(|it| *it <= TABLE_BYTES);
-            self.capacity = capacity.ok_or(BlockError::Compression)?;
-            self.evict();
-        }
         let mut text = Vec::new();
         let mut size = 0;
-        while !block.is_empty() {
+        while let Some(first) = block.first() {
+            // A new size for the table.
+            if (0x20..0x40).contains(first) {
+                let capacity = integer(&mut block, 5).filter(|it| *it <= TABLE_BYTES);
+                self.capacity = capacity.ok_or(BlockError::Compression)?;
+                self.evict();
+                continue;
+            }
             let field = self.next_field(&mut block, &mut text).ok_or(BlockError::Compression)?;
             size += field.name.len() + field.value.len() + FIELD_OVERHEAD_BYTES;
             if size > limits::HEADER_BLOCK_BYTES {
@@ -123,8 +125,6 @@ impl Decoder {
         let is_added = match block.first()? {
             0x80.. => return self.get(integer(block, 7)?),
             0x40.. => true,
-            // The table's size may change only at the start of a block.
-            0x20.. => return None,
             _ => false,
         };
         text.clear();
