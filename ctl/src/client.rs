@@ -191,8 +191,11 @@ impl Client {
                     .await;
                 match response {
                     Ok(response) => response.token,
-                    // With authentication off, no token is needed.
-                    Err(failure) if failure.cause == Cause::AuthNotEnabled => return Ok(()),
+                    // With authentication off, no token is needed, and etcd 3.4 rejects an old one.
+                    Err(failure) if failure.cause == Cause::AuthNotEnabled => {
+                        self.headers.replace(Headers { token: None });
+                        return Ok(());
+                    }
                     Err(failure) => return Err(failure),
                 }
             }
