@@ -116,8 +116,14 @@ pub async fn instar_is_a_standby_of_etcd_3_4(ctx: TestContext) -> Result<Verdict
         }
         on_old.succeeds("user add root:secret").await?;
         on_old.succeeds("auth enable").await?;
-        let is_enabled = async || Ok(new.client(0).authenticate(ROOT.0, ROOT.1).await.is_ok());
+        let is_enabled =
+            async || anyhow::Ok(new.client(0).authenticate(ROOT.0, ROOT.1).await.is_ok());
         until("the standby has authentication on", is_enabled).await?;
+        // etcd 3.4 now rejects the token that the command has.
+        on_old.succeeds("auth disable").await?;
+        until("the standby has authentication off", async || Ok(!is_enabled().await?)).await?;
+        on_old.succeeds("auth enable").await?;
+        until("the standby has authentication on again", is_enabled).await?;
         anyhow::Ok(migration)
     };
     writes::during(&clients, ctx.seed, disturbed).await?.finish().await?;
