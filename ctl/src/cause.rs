@@ -43,9 +43,13 @@ causes! {
     LeaseExists ["etcdserver: lease already exists"];
     LeaseNotFound ["etcdserver: requested lease not found"];
     NoSpace ["etcdserver: mvcc: database space exceeded"] =>
-        "delete what you do not need (see `top --by size`), compact, and run `alarm disarm`; \
-         on etcd, defragment before that. If `alarm list` is empty, a disk is full (see `endpoint status`), \
-         or a tenant has reached a limit: root sees which in `tenant list`";
+        "a tenant has reached a limit (root sees which in `tenant list`), a disk is full (see `endpoint status`), \
+         or the quota is reached (see `alarm list`). Delete what you do not need (see `top --by size`), compact, \
+         and run `alarm disarm`; on etcd, defragment before that";
+    BadTransferee ["etcdserver: bad leader transferee"] =>
+        "only a voter that serves can lead: see `member list` and `endpoint status --cluster`";
+    Unhealthy ["etcdserver: unhealthy cluster"] =>
+        "too few voters would be left that respond and store entries: run `doctor`, and repair or remove the faulty member first";
     TooManyOperations ["etcdserver: too many operations in txn request"];
     TooLarge ["etcdserver: request is too large", "grpc: *larger than max*",
         "trying to send message larger than max*", "Error, *coded message length too large: *"];

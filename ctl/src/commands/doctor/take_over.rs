@@ -88,15 +88,16 @@ pub async fn check(
     found.extend(count_of_files(directory, wal, cluster_id, &count, &reports));
     found.extend(obstacles(&statuses));
     // Otherwise the next step would stop etcd for a take-over that is then refused.
-    if statuses.iter().all(|status| is_supported(&status.version)) {
-        found.extend(majority(&count, members));
-        if let Some(client) = client {
-            let mut urls = members.iter().flat_map(|member| &member.client_ur_ls);
-            let uses_tls = urls.any(|url| servers.settings.is_secure(url));
-            client.restart_timeout(servers.invocation.duration("command-timeout"));
-            let is_enabled = has_authentication(client).await;
-            found.extend(authentication(is_enabled, uses_tls));
-        }
+    if !statuses.iter().all(|status| is_supported(&status.version)) {
+        return found;
+    }
+    found.extend(majority(&count, members));
+    if let Some(client) = client {
+        let mut urls = members.iter().flat_map(|member| &member.client_ur_ls);
+        let uses_tls = urls.any(|url| servers.settings.is_secure(url));
+        client.restart_timeout(servers.invocation.duration("command-timeout"));
+        let is_enabled = has_authentication(client).await;
+        found.extend(authentication(is_enabled, uses_tls));
     }
     let in_use = statuses.iter().map(|status| status.db_size_in_use).max().unwrap_or(0);
     let in_use = u64::try_from(in_use).unwrap_or(0);

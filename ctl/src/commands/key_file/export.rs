@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::io::IsTerminal as _;
 
 use bytes::Bytes;
+use instar_config::logging::printable;
 use serde_json::json;
 
 use super::destination::Destination;
@@ -56,12 +57,15 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let copying = copy(&client, &prefix, revision, &mut destination, &counts);
     let status = async || {
         let Counts { exported, remaining, .. } = counts.get();
-        Ok(format!("exported {exported} of {}", keys(exported + remaining)))
+        Ok(match exported + remaining {
+            0 => "waiting for the first keys".to_owned(),
+            all => format!("exported {exported} of {}", keys(all)),
+        })
     };
     let copying = with_progress(&output, copying, status);
     // Other destinations need no cleaning up, and a handler could not end a write that blocks.
     let copied = if has_part { unless_interrupted(copying).await } else { copying.await };
-    let revision = copied.map_err(explain)?;
+    let revision = copied.map_err(|failure| explain(failure, revision != 0))?;
     destination.finish()?;
 
     let Counts { exported, leased, .. } = counts.get();
@@ -70,6 +74,12 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     } else {
         format!("Exported {} at revision {revision}; {leased} with a lease.", keys(exported))
     };
+    if exported == 0 && name == "-" && !is_json {
+        let prefix = printable(&prefix);
+        eprintln!(
+            "Hint: no key begins with {prefix}; the first argument is the prefix, not the file"
+        );
+    }
     if has_part {
         return line(summary);
     }
@@ -130,12 +140,13 @@ async fn copy(
     Ok(revision)
 }
 
-fn explain(failure: Failure) -> Failure {
+fn explain(failure: Failure, has_revision: bool) -> Failure {
     let hint = match failure.cause {
-        Cause::Compacted => {
+        Cause::Compacted if has_revision => {
             "export again without --rev; the cluster must not compact that revision until the \
              export ends"
         }
+        Cause::Compacted => "export again; the cluster must not compact until the export ends",
         Cause::PermissionDenied => "the user must be allowed to read the whole prefix",
         _ => return failure,
     };

@@ -14,9 +14,10 @@ use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::command_line::bytes::to_bytes;
 use crate::commands::kv::get::exclusive;
+use crate::commands::support::interrupts::Interrupts;
 use crate::commands::support::progress::with_progress;
 use crate::commands::support::spool::{Batches, Spool};
-use crate::failure::{Cause, Failure};
+use crate::failure::{self, Cause, Failure};
 use crate::output::Output;
 use crate::settings::Settings;
 
@@ -97,13 +98,17 @@ impl Import {
         if !self.is_dry_run {
             self.check_existing("nothing was written")?;
             let count = plan.count;
-            self.write(plan).await.map_err(|failure| {
-                let written = self.report.written();
-                let again = "run the command again to continue";
-                explain(
-                    failure,
-                    &format!("at least {written} of {} are written; {again}", keys(count)),
-                )
+            let mut interrupts = Interrupts::install()?;
+            let written = tokio::select! {
+                written = self.write(plan) => written,
+                () = interrupts.next() => Err(Failure::new(failure::INTERRUPTED, "interrupted")),
+            };
+            written.map_err(|failure| {
+                let done = match self.report.written() {
+                    0 => "no write was confirmed".to_owned(),
+                    written => format!("at least {written} of {} are written", keys(count)),
+                };
+                explain(failure, &format!("{done}; run the command again to continue"))
             })?;
         }
         self.report.summary()?;

@@ -7,6 +7,8 @@ use crate::failure::{Cause, Failure};
 
 const ATTEMPTS_MAX: usize = 30;
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The time for one attempt. The command as a whole has no deadline, unless the user sets one.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether the failure says nothing about the request. A deadline without a gRPC code is the
 /// command's own.
@@ -18,11 +20,15 @@ pub fn is_transient(failure: &Failure) -> bool {
 pub async fn retried<T>(
     mut request: impl AsyncFnMut() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
+    let mut attempt = async || {
+        let response = tokio::time::timeout(ATTEMPT_TIMEOUT, request()).await;
+        response.map_err(|_| Failure::deadline().with_hint("no member has served for a minute"))?
+    };
     for _ in 1..ATTEMPTS_MAX {
-        match request().await {
+        match attempt().await {
             Err(failure) if is_transient(&failure) => tokio::time::sleep(INTERVAL).await,
             result => return result,
         }
     }
-    request().await
+    attempt().await
 }

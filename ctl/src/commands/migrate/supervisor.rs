@@ -131,11 +131,13 @@ impl Migration<'_> {
             "Both clusters are at revision {at} with the same HashKV. The last write was {pause} \
              ago."
         ))?;
-        if matches!(self.users, Users::FromSnapshot)
-            && retried(async || have_changed(self.old, self.new).await).await?
-        {
+        let users_differ = matches!(self.users, Users::FromSnapshot)
+            && retried(async || have_changed(self.old, self.new).await).await?;
+        if users_differ {
             line("Users or roles of the old cluster have changed since the snapshot:")?;
-            line("make the same changes on the new cluster before you switch the clients over.")?;
+            line(
+                "compare `user list` and `role list`, and make the same changes on the new cluster.",
+            )?;
             line("To overwrite the new cluster's instead, resume with --follow-auth.")?;
         }
         if let Some(raised) = retried(async || alarm::all(self.new).await).await?.alarms.first() {
@@ -146,7 +148,10 @@ impl Migration<'_> {
                  --until-level; then remove the cause, and run `alarm disarm` there",
             ));
         }
-        line("Switch the clients over now: from here on they must renew their own leases.")
+        let when = if users_differ { "as soon as the users match" } else { "now" };
+        line(format!(
+            "Switch the clients over {when}: from here on they must renew their own leases."
+        ))
     }
 
     /// Periodically prints the current revision, if it has changed.

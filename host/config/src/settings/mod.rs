@@ -335,6 +335,7 @@ impl Config {
         }
         notices.extend(deprecated::translate(&mut given));
         notices.extend(given.without_effect());
+        notices.extend(duration_as_revisions(&given));
         ephemeral::imply(&mut given)?;
         let config = Config::check(&given, notices)?;
         match config.check_peer_urls() {
@@ -531,6 +532,15 @@ fn grpc_config(given: &FlagValues) -> Result<GrpcConfig, ConfigError> {
 fn auto_compaction(given: &FlagValues) -> Result<Option<AutoCompaction>, ConfigError> {
     let mode = text(given, "auto-compaction-mode");
     AutoCompaction::parse(&mode, &text(given, "auto-compaction-retention"))
+}
+
+/// As in etcd, such a retention is a number of nanoseconds, which no cluster's revision reaches.
+fn duration_as_revisions(given: &FlagValues) -> Option<Notice> {
+    let flag = "auto-compaction-retention";
+    let has_unit = text(given, flag).ends_with(char::is_alphabetic);
+    let reason = "--auto-compaction-mode=revision needs a number of revisions, not a duration";
+    (has_unit && text(given, "auto-compaction-mode") == "revision")
+        .then_some(Notice::WithoutEffect { flag, reason })
 }
 
 fn snapshot_count(given: &FlagValues) -> u64 {

@@ -48,7 +48,7 @@ impl Migration {
     pub async fn finish(mut self) -> Result<()> {
         self.interrupt()?;
         self.expect_line("The last write was").await?;
-        self.expect_line("Switch the clients over now").await?;
+        self.expect_line("Switch the clients over ").await?;
         let ended = self.child.wait_with_output().await?;
         ensure!(ended.status.success(), "{ended:?}");
         Ok(())
