@@ -87,6 +87,23 @@ tests:
               summary: >-
                 The alarm NOSPACE is raised. `instarctl alarm list` names the member.
 
+  - name: entries do not reach a member
+    interval: 1m
+    input_series:
+      - series: 'instar_serving_state{job="etcd", instance="a", state="no_entries"}'
+        values: 0 1
+      - series: 'instar_serving_state{job="etcd", instance="b", state="serving"}'
+        values: 1 1
+    alert_rule_test:
+      - alertname: InstarEntriesDoNotArrive
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", state: "no_entries", severity: "critical" }
+            exp_annotations:
+              summary: >-
+                Heartbeats pass between a and its peers, but entries do not.
+                instarctl doctor checks the MTU.
+
   - name: a disk stalls or fills
     interval: 1m
     input_series:

@@ -124,6 +124,7 @@ declare namespace Api {
     is_replica?: boolean;
     zone?: string;
     leader_priority?: number;
+    serving?: string;
   };
   type ClusterStatus = { header: Header; members?: MemberStatus[] };
 

@@ -21,7 +21,8 @@ pub(crate) async fn check(
     token: Option<&HeaderValue>,
 ) -> Result<Response<Body>, Error> {
     let cluster: pb::ClusterStatus = get(member, "instar.v1.Cluster/Status", token).await?;
-    let round_trips = get(member, "instar.v1.Cluster/RoundTrips", token).await;
+    let request = pb::RoundTripsRequest { with_large_probe: true }.encode_to_vec().into();
+    let round_trips = call(member, "instar.v1.Cluster/RoundTrips", token, request).await;
     let mut found = members(&cluster, round_trips.as_ref().unwrap_or(&Default::default()));
     match round_trips {
         Ok(round_trips) => found.extend(doctor::zones(&cluster, &round_trips)),

@@ -2,7 +2,8 @@
 //!
 //! The client starts at a random endpoint and uses the first that responds. If that connection is
 //! lost, reads and idempotent writes are retried on another endpoint until the command's deadline.
-//! Other writes are not retried. If the first request gets no answer, `probe` looks for the reason.
+//! Other writes are retried only if the member has not proposed them. Every retry prefers another
+//! endpoint, because a member without a quorum still accepts connections. If the first request gets no answer, `probe` looks for the reason.
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -22,6 +23,9 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
+use proto::grpc::health::v1::HealthCheckRequest;
+use proto::grpc::health::v1::health_check_response::ServingStatus;
+use proto::grpc::health::v1::health_client::HealthClient;
 use proto::instar::v1::cluster_client::ClusterClient as InstarClusterClient;
 use proto::instar::v1::load_client::LoadClient;
 use proto::instar::v1::machine_client::MachineClient;
@@ -29,6 +33,7 @@ use proto::instar::v1::module_client::ModuleClient;
 use proto::instar::v1::tenants_client::TenantsClient;
 use proto::instar::v1::upgrade_client::UpgradeClient;
 use tokio::net::UnixStream;
+use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::{Body as _, Service as _, http};
 use tonic::metadata::{Ascii, MetadataValue};
@@ -50,6 +55,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_REPORT_DELAY: Duration = Duration::from_secs(3);
 /// How long an endpoint has to respond before the next one is tried as well.
 const NEXT_ENDPOINT_DELAY: Duration = Duration::from_millis(100);
+/// How much longer the other endpoints have to respond than one that has just failed a request.
+const FAILED_ENDPOINT_DELAY: Duration = Duration::from_millis(500);
 /// How many times a request is retried after reaching a learner.
 const LEARNER_RETRIES_MAX: usize = 30;
 /// The minimum keepalive interval of gRPC clients. etcd disconnects clients that ping more often.
@@ -90,15 +97,23 @@ pub fn is_lost(status: &Status) -> bool {
     status.code() == Code::Unavailable || std::error::Error::source(status).is_some()
 }
 
+#[derive(Clone, Debug)]
+struct Connection {
+    channel: Channel,
+    endpoint: String,
+}
+
 #[derive(Debug)]
 pub struct Client {
     settings: Settings,
     /// The command's deadline, if it has one.
     deadline: Cell<Option<Instant>>,
-    channel: RefCell<Channel>,
+    connection: watch::Sender<Connection>,
     headers: RefCell<Headers>,
     /// Whether no request has ended yet.
     is_new: Cell<bool>,
+    /// Whether the user has been told that the endpoint has no leader.
+    has_hinted: Cell<bool>,
 }
 
 // Defines a constructor for each service client, with the message size limits applied.
@@ -117,45 +132,65 @@ impl Client {
     /// Connects and authenticates. `timeout` covers this and all later calls.
     pub async fn connect(settings: &Settings, timeout: Option<Duration>) -> Result<Self, Failure> {
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
-        let channel = first_dial(settings, deadline).await?;
-        Self::with_channel(channel, settings, deadline).await
+        let connection = first_dial(settings, deadline).await?;
+        Self::with_connection(connection, settings, deadline).await
     }
 
     /// Connects without a deadline. After the dial timeout, prints once why it cannot connect.
     pub async fn connect_without_deadline(settings: &Settings) -> Result<Self, Failure> {
         let dial_deadline = Instant::now() + settings.dial_timeout;
-        let channel = match first_dial(settings, Some(dial_deadline)).await {
+        let connection = match first_dial(settings, Some(dial_deadline)).await {
             Err(failure) if failure.cause == Cause::NoConnection => {
                 eprintln!("Hint: {}", failure.hint);
-                dial(settings, None, None).await?
+                dial(settings, None, None, None).await?
             }
             dialled => dialled?,
         };
-        Self::with_channel(channel, settings, None).await
+        Self::with_connection(connection, settings, None).await
     }
 
-    async fn with_channel(
-        channel: Channel,
+    async fn with_connection(
+        connection: Connection,
         settings: &Settings,
         deadline: Option<Instant>,
     ) -> Result<Self, Failure> {
         let client = Self {
             settings: settings.clone(),
             deadline: Cell::new(deadline),
-            channel: RefCell::new(channel),
+            connection: watch::Sender::new(connection),
             headers: RefCell::default(),
             is_new: Cell::new(true),
+            has_hinted: Cell::new(false),
         };
         let authenticated = client.authenticate().await;
         authenticated.map_err(|failure| failure.with_code(failure::BAD_CONNECTION))?;
         Ok(client)
     }
 
-    /// Reconnects to the first endpoint that responds.
+    /// Reconnects to the first endpoint that responds, and prefers the others to the current one.
     pub async fn reconnect(&self) -> Result<(), Failure> {
-        let channel = dial(&self.settings, self.deadline.get(), None).await?;
-        self.channel.replace(channel);
+        self.leave(&self.endpoint(), None).await
+    }
+
+    async fn leave(&self, endpoint: &str, why: Option<Failure>) -> Result<(), Failure> {
+        let connection = dial(&self.settings, self.deadline.get(), Some(endpoint), why).await?;
+        self.connection.send_replace(connection);
         Ok(())
+    }
+
+    fn endpoint(&self) -> String {
+        self.connection.borrow().endpoint.clone()
+    }
+
+    /// Completes once the client has left its current endpoint. A stream must then move too: on a member
+    /// that is frozen, it would neither fail nor deliver.
+    pub fn moved(&self) -> impl Future<Output = ()> + use<> {
+        let (endpoint, mut connection) = (self.endpoint(), self.connection.subscribe());
+        async move {
+            if connection.wait_for(|it| it.endpoint != endpoint).await.is_err() {
+                std::future::pending().await
+            }
+        }
     }
 
     /// Removes the deadline for later calls.
@@ -245,7 +280,8 @@ impl Client {
 
     /// Returns the connection, for streaming calls.
     pub fn service(&self) -> Service {
-        InterceptedService::new(self.channel.borrow().clone(), self.headers.borrow().clone())
+        let channel = self.connection.borrow().channel.clone();
+        InterceptedService::new(channel, self.headers.borrow().clone())
     }
 
     /// Sends a request and waits for the response until the deadline. If the token is rejected,
@@ -287,6 +323,12 @@ impl Client {
     async fn report_retries(&self, last_error: &RefCell<String>) -> Infallible {
         while self.deadline.get().is_none() {
             tokio::time::sleep(RETRY_REPORT_DELAY).await;
+            if !self.has_hinted.get()
+                && let Some(hint) = probe::lack_of_leader(&self.settings, &self.endpoint()).await
+                && !self.has_hinted.replace(true)
+            {
+                eprintln!("Hint: {hint}");
+            }
             if !last_error.borrow().is_empty() {
                 logging::log(
                     "warn",
@@ -311,6 +353,7 @@ impl Client {
     {
         let mut learners = if self.settings.endpoints.len() > 1 { LEARNER_RETRIES_MAX } else { 0 };
         loop {
+            let endpoint = self.endpoint();
             let status = match with_deadline(self.deadline.get(), attempt(self.service())).await? {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status,
@@ -324,9 +367,10 @@ impl Client {
             {
                 debug(&self.settings, "request not proposed, retrying", "", status.message());
                 with_deadline(self.deadline.get(), tokio::time::sleep(RETRY_INTERVAL)).await?;
-                continue;
-            }
-            if learners > 0 && failure.cause == Cause::NotForLearner {
+                if failure.cause != Cause::NotProposed || self.settings.endpoints.len() == 1 {
+                    continue;
+                }
+            } else if learners > 0 && failure.cause == Cause::NotForLearner {
                 learners -= 1;
             } else if retry == Retry::Never || !is_lost(&status) {
                 return Err(failure);
@@ -334,8 +378,7 @@ impl Client {
                 debug(&self.settings, "connection lost", "", &failure.message);
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            let channel = dial(&self.settings, self.deadline.get(), Some(failure)).await?;
-            self.channel.replace(channel);
+            self.leave(&endpoint, Some(failure)).await?;
         }
     }
 
@@ -347,7 +390,7 @@ impl Client {
 
     async fn read_body(&self, path: &'static str, bytes_max: usize) -> Result<Vec<u8>, Failure> {
         let failed = |error: tonic::transport::Error| Failure::error(innermost(&error));
-        let mut channel = self.channel.borrow().clone();
+        let mut channel = self.connection.borrow().channel.clone();
         poll_fn(|context| channel.poll_ready(context)).await.map_err(failed)?;
         let mut request = http::Request::new(Body::empty());
         *request.uri_mut() = http::Uri::from_static(path);
@@ -364,14 +407,23 @@ impl Client {
         Ok(bytes)
     }
 
+    /// Whether the server's health service says that clients should use another member. Older releases
+    /// of etcd lack that service.
+    pub async fn refuses_clients(&self) -> bool {
+        let response = self.call(Retry::Read, |connection| async {
+            HealthClient::new(connection).check(HealthCheckRequest::default()).await
+        });
+        response.await.is_ok_and(|response| response.status() == ServingStatus::NotServing)
+    }
+
     /// The configured endpoints.
     pub fn endpoints(&self) -> &[String] {
         &self.settings.endpoints
     }
 }
 
-async fn first_dial(settings: &Settings, deadline: Option<Instant>) -> Result<Channel, Failure> {
-    match dial(settings, deadline, None).await {
+async fn first_dial(settings: &Settings, deadline: Option<Instant>) -> Result<Connection, Failure> {
+    match dial(settings, deadline, None, None).await {
         Err(failure) => Err(probe::explain(failure, settings).await),
         dialled => dialled,
     }
@@ -392,13 +444,14 @@ async fn with_deadline<T>(
 }
 
 /// Connects to the first endpoint that responds before the deadline. The attempts overlap, because
-/// a frozen member accepts connections and never fails them. `why` is the error that caused a
-/// reconnect.
+/// a frozen member accepts connections and never fails them. After an error, `failed` is its
+/// endpoint and `why` the error.
 async fn dial(
     settings: &Settings,
     deadline: Option<Instant>,
+    failed: Option<&str>,
     why: Option<Failure>,
-) -> Result<Channel, Failure> {
+) -> Result<Connection, Failure> {
     // A trailing comma adds an empty endpoint, which must not block the others.
     let mut endpoints: Vec<&String> = settings.endpoints.iter().collect();
     if endpoints.len() > 1 {
@@ -409,6 +462,8 @@ async fn dial(
     }
     let first = rand::random_range(0..endpoints.len());
     endpoints.rotate_left(first);
+    let has_failed = |address: &str| Some(address) == failed;
+    endpoints.sort_by_key(|address| has_failed(address));
     let hint = &RefCell::new(match why {
         None => format!("no response from {}", settings.endpoints.join(", ")),
         Some(failure) => format!("the last error was: {failure}"),
@@ -416,14 +471,16 @@ async fn dial(
     let attempts = endpoints.into_iter().zip(0..).map(|(address, turn)| {
         Box::pin(async move {
             if turn > 0 {
-                tokio::time::sleep(NEXT_ENDPOINT_DELAY * turn).await;
+                let more = if has_failed(address) { FAILED_ENDPOINT_DELAY } else { Duration::ZERO };
+                tokio::time::sleep(NEXT_ENDPOINT_DELAY * turn + more).await;
             }
-            connect_with_retries(address, settings, hint).await
+            let channel = connect_with_retries(address, settings, hint).await?;
+            Ok(Connection { channel, endpoint: address.clone() })
         })
     });
     // An invalid endpoint fails the command only if all are invalid.
     match with_deadline(deadline, select_ok(attempts)).await {
-        Ok(connected) => connected.map(|(channel, _)| channel),
+        Ok(connected) => connected.map(|(connection, _)| connection),
         Err(failure) => Err(Failure { cause: Cause::NoConnection, hint: hint.take(), ..failure }),
     }
 }

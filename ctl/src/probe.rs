@@ -61,8 +61,8 @@ impl Fault {
             }
             Self::PeerPort => "use the member's client port, by default 2379",
             Self::NoLeader => {
-                "without a quorum it cannot check a password or serve requests: start a majority \
-                 of the members, and check that they can reach each other"
+                "without a quorum it serves no requests: start a majority of the members, and check \
+                 that they can reach each other"
             }
         }
     }
@@ -85,6 +85,12 @@ pub async fn explain(failure: Failure, settings: &Settings) -> Failure {
         }
     }
     failure
+}
+
+/// A hint for a request that waits, if its endpoint has no leader.
+pub async fn lack_of_leader(settings: &Settings, endpoint: &str) -> Option<String> {
+    let fault = examine(settings, endpoint, HINT_TIMEOUT).await?;
+    (fault == Fault::NoLeader).then(|| format!("{endpoint} {fault}: {}", fault.advice()))
 }
 
 /// `None` if no fault is found in time.

@@ -87,7 +87,20 @@ pub struct Case {
     pub name: &'static str,
     pub schedule: Schedule,
     pub tier: Tier,
+    /// See [`on_hosts`].
+    pub has_hosts: bool,
     pub run: fn(TestContext) -> CaseFuture,
+}
+
+/// Gives each case of a table a switch of its own, for `ClusterSpec::with_hosts` and `NetworkHost`.
+/// Without root, iproute2 or nftables, the cases are skipped.
+pub const fn on_hosts<const N: usize>(mut cases: [Case; N]) -> [Case; N] {
+    let mut at = 0;
+    while at < N {
+        cases[at].has_hosts = true;
+        at += 1;
+    }
+    cases
 }
 
 /// Builds a table of cases from paths of async functions `fn(TestContext) -> Result<Verdict>`.
@@ -109,6 +122,7 @@ macro_rules! cases {
             name: concat!(stringify!($module), "::", stringify!($case)),
             schedule: $crate::cases!(@schedule $($($mark)+)?),
             tier: $crate::cases!(@tier $($($mark)+)?),
+            has_hosts: false,
             run: |ctx| Box::pin($module::$case(ctx)),
         }),*]
     };

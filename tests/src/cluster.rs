@@ -6,9 +6,12 @@
 mod dialers;
 mod disk;
 mod faults;
+mod hosts;
 mod links;
 mod member;
 mod membership;
+mod namespace;
+mod packets;
 mod ports;
 mod preload;
 mod program;
@@ -23,7 +26,10 @@ use instar_net::discovery::Tls;
 
 pub use disk::{Flip, Fsync};
 pub use faults::Fault;
+pub use hosts::{CASE_ADDRESS, CLIENT_PORT, NetworkHost, PEER_PORT, Switch};
 pub use member::{Exit, Member};
+pub use namespace::outside;
+pub use packets::{Connection, Direction, Packets};
 pub use ports::free_port;
 pub use preload::{StaticServer, require_dynamic_server};
 pub use program::{Program, etcd_programs, instarctl};
@@ -35,6 +41,7 @@ use crate::client::{Client, within};
 use crate::condition::{Condition, STALE_ADDRESS};
 use crate::wait::Wait;
 use links::{Links, PeerPort};
+use packets::Rules;
 
 /// How long members may take to become ready on a busy host.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,6 +52,14 @@ const START_ATTEMPTS: usize = 5;
 /// The messages that Instar and etcd log when a port is taken.
 const PORT_TAKEN: [&str; 2] = ["the port is in use", "address already in use"];
 
+/// What connects the members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Network {
+    Loopback,
+    Relays,
+    Hosts,
+}
+
 /// The configuration of a test cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterSpec {
@@ -54,7 +69,7 @@ pub struct ClusterSpec {
     pub directory: PathBuf,
     /// Extra flags for every member.
     pub flags: Vec<String>,
-    has_links: bool,
+    network: Network,
     has_disks: bool,
     has_test_flags: bool,
     /// Overrides the default binary of `program`.
@@ -72,7 +87,7 @@ impl ClusterSpec {
             members,
             directory,
             flags: Vec::new(),
-            has_links: false,
+            network: Network::Loopback,
             has_disks: false,
             has_test_flags: true,
             binary: None,
@@ -83,7 +98,15 @@ impl ClusterSpec {
     /// Routes peer traffic through relays that can be cut, delayed and throttled.
     #[must_use]
     pub fn with_links(mut self) -> Self {
-        self.has_links = true;
+        self.network = Network::Relays;
+        self
+    }
+
+    /// Gives each member a host of its own, whose packets can be dropped: see `Packets`. The case
+    /// must be in an `on_hosts` table.
+    #[must_use]
+    pub fn with_hosts(mut self) -> Self {
+        self.network = Network::Hosts;
         self
     }
 
@@ -156,8 +179,12 @@ impl ClusterSpec {
         let binary = self.binary.clone().map_or_else(|| self.program.binary(), Ok)?;
         let names: Vec<String> = (0..self.members).map(|at| format!("m{at}")).collect();
         let is_distant = matches!(Condition::current(), Some(Condition::Distant(_)));
-        let mut links = (self.has_links || is_distant).then(Links::default);
-        let ports = names.iter().map(|_| PeerPort::free(links.as_mut()));
+        let (mut links, rules) = match self.network {
+            Network::Hosts => (None, Some(Rules::new()?)),
+            Network::Loopback if !is_distant => (None, None),
+            Network::Loopback | Network::Relays => (Some(Links::default()), None),
+        };
+        let ports = names.iter().map(|_| PeerPort::new(links.as_mut(), rules.as_ref()));
         let ports = ports.collect::<Result<Vec<PeerPort>>>()?;
         let _stale_routes = stale_routes(&ports)?;
         let urls = names.iter().zip(&ports).map(|(name, port)| format!("{name}={}", port.url()));
@@ -179,7 +206,7 @@ impl ClusterSpec {
             member.with_tls(self.tls.as_ref())
         });
         let members = members.collect::<Result<_>>()?;
-        let cluster = Cluster { members, links, tls: self.tls.clone(), _stale_routes };
+        let cluster = Cluster { members, links, rules, tls: self.tls.clone(), _stale_routes };
         if is_distant {
             cluster.shape_all(Shape::round_trip(Condition::round_trip()))?;
         }
@@ -206,6 +233,7 @@ fn stale_routes(ports: &[PeerPort]) -> Result<Vec<Proxy>> {
 pub struct Cluster {
     pub members: Vec<Member>,
     links: Option<Links>,
+    rules: Option<Rules>,
     _stale_routes: Vec<Proxy>,
     tls: Option<Tls>,
 }

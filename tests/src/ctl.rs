@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
-use crate::cluster::{Cluster, Member, etcd_programs, instarctl};
+use crate::cluster::{Cluster, Member, NetworkHost, Switch, etcd_programs, instarctl};
 use crate::condition::Host;
 
 /// Root's name and password, which `Ctl::of` uses for a member that has a token.
@@ -148,6 +148,13 @@ impl Ctl {
         Self { program: "nice".into(), ..self }
     }
 
+    /// Runs commands on another host than the case's.
+    pub fn on(&self, host: &NetworkHost) -> Result<Self> {
+        let [launcher, words @ ..] = host.launcher()?;
+        let flags = [&words[..], &[text(&self.program)], &self.flags].concat();
+        Ok(Self { program: launcher.into(), flags, ..self.clone() })
+    }
+
     /// Builds a command whose streams are pipes, and whose process is killed on drop.
     pub fn command(&self, arguments: &(impl Arguments + ?Sized)) -> Command {
         self.build(arguments.words())
@@ -203,7 +210,7 @@ impl Ctl {
         let mut command = Command::new(&self.program);
         command.args(&self.flags).args(words).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.envs(Host::current().iter().flat_map(Host::variables));
+        command.envs(Host::current().iter().flat_map(Host::variables)).envs(Switch::variables());
         for (name, value) in &self.variables {
             match value {
                 Some(value) => command.env(name, value),

@@ -12,7 +12,7 @@ use std::task::Poll;
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use h2::server::SendResponse;
-use h2::{Ping, PingPong, RecvStream};
+use h2::{Ping, PingPong, Reason, RecvStream};
 use http::Request;
 use http::header::CONTENT_LENGTH;
 use hyper::body::Incoming;
@@ -20,7 +20,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use instar_config::logging;
 use instar_env::tunable;
 use instar_net::tls::{Acceptor, ServerStream};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use instar_raft::status::ClientPolicy;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -37,9 +38,9 @@ use super::identity::{CertificateName, admits_certificate};
 use super::net::drain::{Draining, Shutdown};
 use super::net::http2::{Inspected, PREFACE, Pings};
 use super::net::listener::{Port, Protocols, Transport};
-use super::net::malformed::report_http1;
+use super::net::malformed::{self, report_http1};
 use super::net::rewind::Rewind;
-use super::net::socket::{ClientStream, begins_handshake, remote};
+use super::net::socket::{ClientStream, HANDSHAKE, begins_handshake, remote};
 use super::net::window::Windows;
 use super::net::write_coalescing::CoalescingWriter;
 use super::router;
@@ -114,6 +115,14 @@ async fn serve_socket<C: Backend>(
     let Some(mut stream) = secured else { return };
     let Some((prefix, is_http2)) = first_bytes(&mut stream, stopping.clone()).await else { return };
     let is_secure = stream.is_secured();
+    if !is_secure && prefix.first() == Some(&HANDSHAKE) {
+        // The client reports an HTTP response in place of a handshake more clearly than a reset.
+        drop(stream.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").await);
+        return malformed::report(
+            socket.address,
+            &"a TLS handshake on a port without TLS; use http://",
+        );
+    }
     let user_name = service.acceptor.as_ref().and_then(|it| it.user_name(&stream));
     let certificate_name = user_name.map(|name| CertificateName(name.into()));
     let io = Rewind::new(prefix, stream);
@@ -136,6 +145,10 @@ async fn serve_socket<C: Backend>(
         (true, Protocols::HttpOnly | Protocols::MetricsOnly) if !is_secure => {}
         (false, Protocols::GrpcOnly) => {}
         (true, _) => {
+            // A client that has other members uses them meanwhile (`router::send_away`).
+            if service.backend.service_status().serving().clients == ClientPolicy::SendAway {
+                sleep(limits::SEND_AWAY_DELAY).await;
+            }
             let http_client = is_secure.then(client);
             let windows = Windows::new(Some(service.wide_connections.clone()));
             let client = Http2Client { certificate_name, socket, http_client };
@@ -329,11 +342,11 @@ async fn serve_http2<C: Backend>(
     if certificate_name.as_ref().is_some_and(|name| !admits_certificate(&service, socket, name)) {
         return;
     }
-    let backlog = Arc::new(SendBacklog::default());
     let settings = service.settings.clone();
     let calls = Arc::new(AtomicUsize::new(0));
     let shutdown = Shutdown::default();
     let io = client.wrap(io, &settings, &shutdown, &calls);
+    let backlog = Arc::new(SendBacklog::new(io.go_away()));
     let Some(mut connection) = handshake(io, &settings).await else { return };
     let mut keepalive_timeout = pin!(keepalive_timeout(connection.ping_pong(), &settings));
     let mut stopped = pin!(must_close(&mut stopping, socket));
@@ -374,7 +387,10 @@ async fn serve_http2<C: Backend>(
                 }
                 Interruption::Stopping => {
                     shutdown.begin();
-                    connection.graceful_shutdown();
+                    // A second GOAWAY must not admit the streams that the first has excluded.
+                    if !backlog.go_away.is_requested() {
+                        connection.graceful_shutdown();
+                    }
                 }
             },
         }
@@ -394,11 +410,14 @@ fn spawn_call<C: Backend>(
     backlog: &Arc<SendBacklog>,
     http_client: &Option<Arc<Client<C>>>,
     request: Request<RecvStream>,
-    response: SendResponse<Bytes>,
+    mut response: SendResponse<Bytes>,
 ) {
     if let Some(client) = http_client
         && http2::is_plain_http(client, &request)
     {
+        if !backlog.go_away.admit(response.stream_id()) {
+            return response.send_reset(Reason::REFUSED_STREAM);
+        }
         let length = request.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
         let length = length.and_then(|length| length.parse::<u64>().ok());
         if length.is_some_and(|length| length > limits::CALL_WINDOW_BYTES.into()) {

@@ -168,3 +168,7 @@ pub const MODULE_LOG_PAGE_LINES: usize = 64;
 
 /// The part of the watch cache that holds the previous values of events, as a divisor.
 pub const WATCH_PREVIOUS_DIVISOR: usize = 4;
+
+/// How long a member that sends its clients away delays a new HTTP/2 connection. gRPC tries the next
+/// address after 250 ms, and Kubernetes' probes time out after a second.
+pub const SEND_AWAY_DELAY: Duration = Duration::from_millis(500);

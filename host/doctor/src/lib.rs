@@ -18,9 +18,10 @@ pub use disks::disks;
 pub use finding::{CheckError, Finding, failed, not_checked, ranked};
 pub use load::{LOAD_REQUESTS, NO_LOAD_SERVICE, load, member_name, module_bytes, space};
 pub use members::{
-    disagreements, even_voters, lacks_space, members, serves_linearizable_reads, serving,
+    disagreements, even_voters, expected_to_keep_up, lacks_space, members,
+    serves_linearizable_reads, serving,
 };
-pub use network::{Absence, has_lost_quorum};
+pub use network::{Absence, CHECK_NETWORK, has_lost_quorum, has_running_majority};
 pub use tenants::{
     modules_of_tenant, tenants, tenants_exceed_quota, tenants_overlap, tenants_unreported,
 };

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::instar::v1::{ClusterStatus, MemberStatus, RoundTripsResponse};
+use proto::instar::v1::{ClusterStatus, MemberStatus, RoundTripsResponse, ServingState};
 use proto::{AlarmKind, etcdserverpb as pb};
 
 use crate::network::{self, Absence, id, name};
@@ -23,19 +23,16 @@ pub fn members(
     tried: &BTreeMap<u64, Absence>,
 ) -> Vec<Finding> {
     let mut found = network::absent(cluster, tried);
+    found.extend(network::large_packets(cluster, measured));
     for member in &cluster.members {
         let errors = member.status.iter().flat_map(own_errors);
-        found.extend(errors.map(|error| member_error(&name(member), error)));
+        found.extend(errors.map(|error| member_error(member, error)));
         if member.reachable && !member.error.is_empty() {
             found.push(failed(&format!("the status of {}", name(member)), member.error.as_str()));
         }
     }
     let alarms = alarms(cluster);
-    let is_healthy = |member: &MemberStatus| {
-        let has_error = member.status.iter().flat_map(own_errors).next().is_some();
-        member.reachable && !has_error && !alarms.iter().any(|alarm| alarm.stops(member))
-    };
-    found.extend(network::links(cluster, measured, is_healthy));
+    found.extend(network::links(cluster, measured, |member| is_healthy(member, &alarms)));
     found.extend(alarms.iter().filter_map(|alarm| alarm.finding(cluster)));
     if tried.is_empty() && !found.iter().any(Finding::is_problem) {
         found.extend(without_leader(cluster));
@@ -43,6 +40,28 @@ pub fn members(
     found.extend(quota(cluster));
     found.extend(settings::quotas(cluster));
     found
+}
+
+fn is_healthy(member: &MemberStatus, alarms: &[Alarm]) -> bool {
+    let has_error = member.status.iter().flat_map(own_errors).next().is_some();
+    member.reachable && !has_error && !alarms.iter().any(|alarm| alarm.stops(member))
+}
+
+/// The IDs of the members that should keep up with the leader, because [`members`] finds no fault in
+/// them or in the network.
+pub fn expected_to_keep_up(
+    cluster: &ClusterStatus,
+    measured: &RoundTripsResponse,
+) -> BTreeSet<u64> {
+    let alarms = alarms(cluster);
+    let is_healthy = |member: &MemberStatus| is_healthy(member, &alarms);
+    if network::large_packets(cluster, measured).is_some()
+        || !network::links(cluster, measured, is_healthy).is_empty()
+    {
+        return BTreeSet::new();
+    }
+    let has_leader = |it: &MemberStatus| it.status.as_ref().is_some_and(|it| it.leader != 0);
+    cluster.members.iter().filter(|it| is_healthy(it) && has_leader(it)).map(id).collect()
 }
 
 /// Says that a member serves, if it does. `name` is its name or address.
@@ -59,9 +78,18 @@ fn own_errors(status: &pb::StatusResponse) -> impl Iterator<Item = &String> {
     status.errors.iter().filter(|error| !error.ends_with(NO_LEADER) && !error.starts_with(ALARM))
 }
 
-fn member_error(name: &str, error: &str) -> Finding {
-    let advice = "see that member's log; it serves again automatically once the cause is fixed";
-    Finding::Problem(format!("{name}: {}", error.trim_end()), advice)
+fn member_error(member: &MemberStatus, error: &str) -> Finding {
+    let advice = match member.serving() {
+        ServingState::DiskFull => {
+            "free space on that member's disk, or enlarge the disk; it then catches up automatically"
+        }
+        ServingState::NoEntries | ServingState::CannotCommit => {
+            "check the MTU, and that firewalls let new connections to the peer port through; it \
+             serves again automatically once the cause is fixed"
+        }
+        _ => "see that member's log; it serves again automatically once the cause is fixed",
+    };
+    Finding::Problem(format!("{}: {}", name(member), error.trim_end()), advice)
 }
 
 /// An active alarm, and the members that it was raised for.
@@ -187,7 +215,8 @@ pub fn even_voters<'a>(members: impl IntoIterator<Item = &'a pb::Member>) -> Opt
 
 #[cfg(test)]
 mod tests {
-    use proto::instar::v1::{RoundTrip, RoundTrips};
+    use proto::instar::v1::large_probe::Outcome;
+    use proto::instar::v1::{LargeProbe, RoundTrip, RoundTrips};
 
     use super::*;
 
@@ -208,7 +237,8 @@ mod tests {
         let trips = |from| {
             let trip =
                 |to| Some(RoundTrip { member_id: to, microseconds: ms([from, to])? * 1_000 });
-            RoundTrips { member_id: from, to: (1..=3).filter_map(trip).collect() }
+            let to = (1..=3).filter_map(trip).collect();
+            RoundTrips { member_id: from, to, ..Default::default() }
         };
         let measured = RoundTripsResponse { members: (1..=3).map(trips).collect() };
         members(cluster, &measured, &BTreeMap::new()).iter().map(Finding::line).collect()
@@ -242,6 +272,30 @@ mod tests {
         }
         let [line] = &lines(&cluster, |_| None)[..] else { panic!("expected one finding") };
         assert!(line.starts_with("MEND no quorum: m1 reaches 1 of 3 voters: m2 is unreachable"));
+    }
+
+    #[test]
+    fn lost_large_packets_are_one_finding_that_explains_any_lag() {
+        let lost = |member_id| LargeProbe {
+            member_id,
+            outcome: Outcome::Lost.into(),
+            arrived_bytes: 512,
+            lost_bytes: 2_048,
+        };
+        let from = |member_id, large_probes| RoundTrips {
+            member_id,
+            to: (1..=3).map(|member_id| RoundTrip { member_id, microseconds: 1 }).collect(),
+            large_probes,
+            ..Default::default()
+        };
+        let mut measured = RoundTripsResponse { members: vec![from(1, vec![])] };
+        assert_eq!(expected_to_keep_up(&cluster(), &measured), [1, 2, 3].into());
+        measured.members = vec![from(2, vec![lost(1), lost(3)]), from(3, vec![lost(2)])];
+        let found = members(&cluster(), &measured, &BTreeMap::new());
+        let expected = "MEND the network loses large packets between m2 and m1, m3: 512 bytes \
+                        arrive, and 2048 do not";
+        assert_eq!(Vec::from_iter(found.iter().map(Finding::line)), [expected]);
+        assert_eq!(expected_to_keep_up(&cluster(), &measured), [].into());
     }
 
     #[test]

@@ -5,12 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proto::instar::v1::large_probe::Outcome;
 use proto::instar::v1::{ClusterStatus, MemberStatus, RoundTripsResponse};
 
 use crate::Finding;
 
 /// The longest round trip between members that are not in different zones.
 const ROUND_TRIP_MICROSECONDS_MAX: u32 = 250_000;
+
+/// The advice if a majority runs, and has no quorum.
+pub const CHECK_NETWORK: &str = "a majority of the members is running, but they cannot reach each \
+    other: check the network, the firewall for the peer ports, and the peer certificates. Keep the \
+    members running";
 
 /// What the caller found when it tried a member that the others cannot reach.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,11 +77,22 @@ pub(crate) fn absent(cluster: &ClusterStatus, tried: &BTreeMap<u64, Absence>) ->
     }
     let (responding, voters) = count_voters(cluster);
     let reasons = Vec::from_iter(found.into_iter().map(|(summary, _)| summary)).join("; ");
-    vec![Finding::Problem(
-        format!("no quorum: {observer} reaches {responding} of {voters} voters: {reasons}"),
+    let advice = if has_running_majority(cluster, |id| tried.get(&id) == Some(&Absence::Running)) {
+        CHECK_NETWORK
+    } else {
         "start the missing members with their data, or repair the network between the members; \
-         keep the running ones up",
-    )]
+         keep the running ones up"
+    };
+    let summary =
+        format!("no quorum: {observer} reaches {responding} of {voters} voters: {reasons}");
+    vec![Finding::Problem(summary, advice)]
+}
+
+/// Whether a majority of the voters responds, to the member that was asked or else to the caller.
+pub fn has_running_majority(cluster: &ClusterStatus, answers: impl Fn(u64) -> bool) -> bool {
+    let voters = cluster.members.iter().filter(|member| is_voter(member));
+    let running = voters.clone().filter(|voter| voter.reachable || answers(id(voter)));
+    running.count() > voters.count() / 2
 }
 
 /// The summary and the advice for a member that does not respond.
@@ -164,6 +181,40 @@ pub(crate) fn links(
         ));
     }
     found
+}
+
+/// Reports links that deliver only small packets. They explain faults of the members at both ends, so
+/// unhealthy members are not left out.
+pub(crate) fn large_packets(
+    cluster: &ClusterStatus,
+    measured: &RoundTripsResponse,
+) -> Option<Finding> {
+    let name_of = |wanted| cluster.members.iter().find(|it| id(it) == wanted).map(name);
+    let mut pairs = BTreeSet::new();
+    let mut evidence = BTreeSet::new();
+    for from in &measured.members {
+        for probe in &from.large_probes {
+            let seen = match probe.outcome() {
+                Outcome::Lost => {
+                    format!("{} bytes arrive, and {} do not", probe.arrived_bytes, probe.lost_bytes)
+                }
+                Outcome::HandshakeLost => "TCP connects, and TLS handshakes hang".to_owned(),
+                Outcome::Unfinished | Outcome::Arrived | Outcome::Unsupported => continue,
+            };
+            if let (Some(from), Some(to)) = (name_of(from.member_id), name_of(probe.member_id)) {
+                let mut pair = [from, to];
+                pair.sort();
+                pairs.insert(pair);
+                evidence.insert(seen);
+            }
+        }
+    }
+    let evidence = evidence.first()?;
+    Some(Finding::Problem(
+        format!("the network loses large packets between {}: {evidence}", describe(&pairs)),
+        "an MTU is wrong: compare those of the interfaces, tunnels and overlay networks on the way, and \
+         let ICMP through",
+    ))
 }
 
 /// Names the member that all pairs share first, because it is the likely cause.

@@ -161,7 +161,7 @@ mod tests {
         let from = |member_id, to: &[(u64, u32)]| {
             let to =
                 to.iter().map(|&(member_id, microseconds)| RoundTrip { member_id, microseconds });
-            RoundTrips { member_id, to: to.collect() }
+            RoundTrips { member_id, to: to.collect(), ..Default::default() }
         };
         let members =
             vec![from(1, &[(2, 300), (3, 30_000), (4, 1)]), from(3, &[(1, 90_000), (2, 31_000)])];

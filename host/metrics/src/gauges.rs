@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGauge, IntGaugeVec};
-use proto::instar::v1::ModuleUsage;
+use proto::instar::v1::{ModuleUsage, ServingState};
 
 use super::member_label;
 use super::registrar::Registrar;
@@ -20,6 +20,7 @@ pub struct Gauges {
     pub has_leader: bool,
     pub is_leader: bool,
     pub is_learner: bool,
+    pub serving: ServingState,
     pub revision: u64,
     /// The revision of users, roles and permissions.
     pub auth_revision: u64,
@@ -100,6 +101,7 @@ pub(super) struct SampledGauges {
     has_leader: IntGauge,
     is_leader: IntGauge,
     is_learner: IntGauge,
+    serving: IntGaugeVec,
     revision: IntGauge,
     auth_revision: IntGauge,
     committed: IntGauge,
@@ -138,6 +140,7 @@ impl SampledGauges {
             has_leader: to.gauge("etcd_server_has_leader", "Whether or not a leader exists. 1 is existence, 0 is not."),
             is_leader: to.gauge("etcd_server_is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise."),
             is_learner: to.gauge("etcd_server_is_learner", "Whether or not this member is a learner. 1 if is, 0 otherwise."),
+            serving: to.gauges("instar_serving_state", "1 for the state that this member is in: `serving`, or the reason why it does not serve. 0 for the other states.", &["state"]),
             revision: to.gauge("etcd_debugging_mvcc_current_revision", "The current revision of store."),
             auth_revision: to.gauge("etcd_debugging_auth_revision", "The current revision of auth store."),
             committed: to.gauge("etcd_server_proposals_committed_total", "The total number of consensus proposals committed."),
@@ -179,6 +182,9 @@ impl SampledGauges {
         self.has_leader.set(sample.has_leader.into());
         self.is_leader.set(sample.is_leader.into());
         self.is_learner.set(sample.is_learner.into());
+        for state in ServingState::ALL {
+            self.serving.with_label_values(&[state.label()]).set((state == sample.serving).into());
+        }
         self.revision.set(number(sample.revision));
         self.auth_revision.set(number(sample.auth_revision));
         self.committed.set(number(sample.proposals_committed));

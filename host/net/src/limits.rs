@@ -9,8 +9,22 @@ pub const LISTEN_BACKLOG: i32 = 65_535;
 pub const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(300);
 /// The timeout for a TLS handshake with a client or peer: etcd's `tlsHandshakeTimeout`.
 pub const TLS_HANDSHAKE: Duration = Duration::from_secs(10);
-/// The idle time before TCP keepalive probes, and their interval. Matches Go.
+/// The idle time before a TCP keepalive probe. Matches Go.
 pub const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
+/// The time before an unanswered keepalive probe is repeated.
+pub const TCP_KEEPALIVE_RETRY: Duration = Duration::from_secs(5);
+/// The unanswered keepalive probes that end an idle connection, a minute after its last packet.
+/// With fewer, packet loss would end the connections of live hosts.
+pub const TCP_KEEPALIVE_PROBES: u32 = 9;
+/// The time between two checks of an accepted connection that has undelivered data.
+pub const TCP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the other host of such a connection must have acknowledged nothing to count as dead.
+pub const TCP_SILENCE: Duration = Duration::from_secs(55);
+/// The retransmissions that the host must also have left unanswered. The kernel doubles their
+/// interval, so no more than three are certain between the first check and `TCP_SILENCE`.
+pub const TCP_UNANSWERED_RETRANSMISSIONS: u8 = 3;
+/// The same for the probes of a closed receive window. The last one may still be in flight.
+pub const TCP_UNANSWERED_WINDOW_PROBES: u8 = 4;
 /// How long an outgoing connection may have data that the other host has not acknowledged. The
 /// kernel's default is about 15 minutes, also for an address that no longer exists.
 pub const TCP_UNACKNOWLEDGED: Duration = Duration::from_secs(30);

@@ -26,7 +26,7 @@ use instar_storage::{LogState, Views};
 use proto::instar::log::Slots;
 use proto::instar::log::host_command::Kind;
 use proto::instar::peer::DescribeResponse;
-use proto::instar::v1::{UpgradeMember, Uploads};
+use proto::instar::v1::{ServingState, UpgradeMember, Uploads};
 use proto::upload_disagreement;
 use tokio::sync::Notify;
 
@@ -102,6 +102,7 @@ impl Upgrade {
             version: PRODUCT_VERSION.to_owned(),
             commit: self.about.commit.to_owned(),
             foreign_call: call.map(|call| call.1.clone()).unwrap_or_default(),
+            serving: self.peers.status().service.state().into(),
             start_flags: Some(
                 self.about.start_flags.describe(&self.peers.status().members.applied().records()),
             ),
@@ -129,11 +130,11 @@ impl Upgrade {
 
     async fn query_member(&self, id: u64) -> Reply {
         if id == self.peers.own_id() {
-            return Reply::Described(self.describe());
+            return Reply::Described(self.describe().into());
         }
         let limit = self.peers.timeout_for(id, limits::PEER_PROBE_TIMEOUT);
         match tokio::time::timeout(limit, self.peers.describe(id)).await {
-            Ok(Ok(Some(description))) => Reply::Described(description),
+            Ok(Ok(Some(description))) => Reply::Described(description.into()),
             Ok(Ok(None)) => Reply::OlderBinary,
             Ok(Err(_)) | Err(_) => Reply::None,
         }
@@ -238,7 +239,7 @@ enum Reply {
     None,
     /// Its binary does not know the request.
     OlderBinary,
-    Described(DescribeResponse),
+    Described(Box<DescribeResponse>),
 }
 
 fn is_published(member: &Member) -> bool {
@@ -252,11 +253,13 @@ fn has_newest(member: &UpgradeMember) -> bool {
 fn surveyed(id: u64, record: &MemberAttributes, reply: Reply) -> UpgradeMember {
     let mut member = UpgradeMember { id, name: record.name.clone(), ..UpgradeMember::default() };
     member.reachable = !matches!(reply, Reply::None);
+    let mut state = ServingState::Unknown;
     match reply {
         Reply::None if record.data_incarnation.is_empty() => {}
         Reply::None => member.environments.clone_from(&record.environments),
         Reply::OlderBinary => member.environments = vec![Environment::V3.to_string()],
         Reply::Described(described) => {
+            state = described.serving();
             member.environments = described.environments;
             member.architecture = described.architecture;
             member.uploads = described.uploads;
@@ -273,6 +276,9 @@ fn surveyed(id: u64, record: &MemberAttributes, reply: Reply) -> UpgradeMember {
         format!("runs a binary without {}: upgrade it", Environment::NEWEST)
     } else if member.environments != record.environments {
         "has not published its new version yet: try again".to_owned()
+    } else if !state.is_healthy() {
+        // The new binary may be the cause, and finalising would rule out the old one.
+        format!("does not serve ({}): `instarctl doctor` says why", state.label())
     } else {
         String::new()
     };
@@ -291,7 +297,8 @@ mod tests {
     fn described(architecture: &str) -> Reply {
         let (environments, architecture) =
             (Environment::supported_names(), architecture.to_owned());
-        Reply::Described(DescribeResponse { environments, architecture, ..Default::default() })
+        let described = DescribeResponse { environments, architecture, ..Default::default() };
+        Reply::Described(described.into())
     }
 
     #[test]

@@ -148,16 +148,11 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         disk_watchdog::start(&self.shared.handles, self.shared.status.clone())?;
         let raft = self.start_openraft(apply, tunnel_ends).await?;
         let Self { options, views, shared, flushes, proposal_sender, proposals, reads } = self;
-        let Shared { status, handles, peers, clock, log, sync_scheduler, .. } = shared;
+        let Shared { handles, peers, clock, log, sync_scheduler, .. } = shared;
         let request_timeout = options.request_timeout;
         let leader = LeaderClient::new(raft.clone(), peers.clone());
-        let membership = Arc::new(MembershipChanger::new(
-            peers.own_id(),
-            raft.clone(),
-            status,
-            options.change_policy,
-            options.election_timeout(),
-        ));
+        let membership =
+            Arc::new(MembershipChanger::new(raft.clone(), peers.clone(), options.change_policy));
 
         // Only tasks hold the log, so that its writer thread exits when the runtime stops.
         let elections =

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::peer::{LoadRequest, LoadResponse};
-use proto::instar::v1::RoundTrips;
+use proto::instar::v1::{RoundTrips, ServingState};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::clock::ReplicatedClock;
@@ -148,13 +148,12 @@ impl Consensus {
         self.clock.now_ms()
     }
 
-    /// The current leader. `None` if this member has lost contact with it, or cannot follow it
-    /// because its own disk is stalled or full.
+    /// The current leader. `None` if this member has lost contact with it, or cannot follow it.
     pub fn leader_id(&self) -> Option<u64> {
-        if !self.status.leader.is_leader() && self.status.disk_fault().is_some() {
+        if self.status.service.serving().cannot_follow().is_some() {
             return None;
         }
-        self.status.leader.id_within(self.election_timeout * 3)
+        self.peers.live_leader()
     }
 
     /// Whether this member is a non-voting learner.
@@ -178,10 +177,27 @@ impl Consensus {
     }
 
     /// Asks a peer for its status, with a short timeout. `None` if its binary does not report it.
-    pub async fn peer_status(&self, id: u64) -> Result<Option<StatusResponse>, PeerError> {
+    pub async fn peer_status(
+        &self,
+        id: u64,
+    ) -> Result<Option<(StatusResponse, ServingState)>, PeerError> {
         let peers = self.peers.clone();
-        self.ask_peer(id, limits::PEER_STATUS_TIMEOUT, async move { peers.status_of(id).await })
-            .await
+        let request = async move {
+            let (status, probe) = tokio::try_join!(peers.status_of(id), peers.quick_probe(id))?;
+            Ok(status.map(|status| (status, probe.unwrap_or_default().serving())))
+        };
+        self.ask_peer(id, limits::PEER_STATUS_TIMEOUT, request).await
+    }
+
+    /// The state of a member, which may be this one. `Unknown` if it does not report one in time.
+    pub async fn serving_state(&self, id: u64) -> ServingState {
+        if id == self.own_id {
+            return self.status.service.state();
+        }
+        let peers = self.peers.clone();
+        let probe = async move { peers.quick_probe(id).await };
+        let probe = self.ask_peer(id, limits::PEER_PROBE_TIMEOUT, probe).await;
+        probe.ok().flatten().unwrap_or_default().serving()
     }
 
     /// Asks a peer for its load, with a timeout. `None` if its binary does not report it.
@@ -200,11 +216,11 @@ impl Consensus {
     }
 
     /// Makes a member, which may be this one, measure its round trips. `None` if it does not.
-    pub async fn round_trips(&self, id: u64) -> Option<RoundTrips> {
-        let peers = self.peers.clone();
+    pub async fn round_trips(&self, id: u64, with_large_probe: bool) -> Option<RoundTrips> {
+        let (peers, raft) = (self.peers.clone(), self.raft.clone());
+        let probe = async move { probe::for_client(&peers, &raft, id, with_large_probe).await };
         // The task is cancelled only at shutdown.
-        let probed = self.runtime.spawn(async move { probe::of(&peers, id).await }).await;
-        probed.ok()??.round_trips
+        self.runtime.spawn(probe).await.ok()?
     }
 
     /// Runs a request on Raft's runtime, which has the connections.

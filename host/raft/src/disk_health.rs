@@ -12,19 +12,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
-
 use crate::limits;
 
 /// The interval between two calls of [`StallDetector::tick`].
 pub const TICK: Duration = Duration::from_millis(250);
 
-/// The write counters of a member's files, and the current stall, if any.
+/// The write counters of a member's files.
 #[derive(Debug, Default)]
 pub struct DiskHealth {
     log_writes: Writes,
     state_writes: Writes,
-    stall: ArcSwapOption<String>,
 }
 
 /// Counts the writes to one file.
@@ -51,11 +48,6 @@ impl DiskHealth {
 
     pub fn state_writes(&self) -> &Writes {
         &self.state_writes
-    }
-
-    /// An operator-facing description of the stall, or `None` if the disk is healthy.
-    pub fn stall(&self) -> Option<Arc<String>> {
-        self.stall.load_full()
     }
 }
 
@@ -84,30 +76,18 @@ pub struct StallDetector {
 }
 
 impl StallDetector {
-    /// Accounts for one [`TICK`], and sets or clears the stall. Returns whether the disk is
-    /// stalled.
-    pub fn tick(&mut self, disk: &DiskHealth) -> bool {
+    /// Accounts for one [`TICK`]. Returns a description for the operator if the disk is stalled.
+    pub fn tick(&mut self, disk: &DiskHealth) -> Option<Arc<str>> {
         let files = [
             ("raft log", self.log.tick(&disk.log_writes), limits::LOG_STALL),
             ("state", self.state.tick(&disk.state_writes), limits::STATE_STALL),
         ];
-        let stalled = files.into_iter().find(|(_, waited, limit)| waited >= limit);
-        match (stalled, disk.stall().is_some()) {
-            (Some((file, _, limit)), false) => {
-                let reason = format!(
-                    "the disk is stalled: a write to the {file} has not completed in {limit:?}; \
-                     check the disk, and use another member meanwhile"
-                );
-                tracing::warn!("{reason}");
-                disk.stall.store(Some(Arc::new(reason)));
-            }
-            (None, true) => {
-                tracing::info!("the disk has recovered from its stall");
-                disk.stall.store(None);
-            }
-            _ => {}
-        }
-        stalled.is_some()
+        let (file, _, limit) = files.into_iter().find(|(_, waited, limit)| waited >= limit)?;
+        let reason = format!(
+            "the disk is stalled: a write to the {file} has not completed in {limit:?}; check the \
+             disk, and use another member meanwhile"
+        );
+        Some(reason.into())
     }
 }
 
@@ -134,15 +114,12 @@ mod tests {
         let (disk, mut detector) = (DiskHealth::default(), StallDetector::default());
         writes(&disk).begin();
         for _ in 1..limit.as_millis() / TICK.as_millis() {
-            assert!(!detector.tick(&disk));
+            assert_eq!(detector.tick(&disk), None);
         }
-        assert_eq!(disk.stall(), None);
-        assert!(detector.tick(&disk));
-        let reason = disk.stall().expect("the stall is recorded");
+        let reason = detector.tick(&disk).expect("the disk is stalled");
         assert!(reason.contains(&format!("a write to the {file} ")), "{reason}");
         writes(&disk).end();
-        assert!(!detector.tick(&disk));
-        assert_eq!(disk.stall(), None);
+        assert_eq!(detector.tick(&disk), None);
     }
 
     #[test]

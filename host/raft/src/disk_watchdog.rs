@@ -34,9 +34,10 @@ fn run<R: Send + 'static>(handles: &Weak<RaftHandles<R>>, status: &MemberStatus)
     loop {
         thread::sleep(TICK);
         let Some(handles) = handles.upgrade() else { return };
-        let is_stalled = detector.tick(&status.disk);
-        metrics().disk_stalled.set(is_stalled.into());
-        if status.disk_fault().is_some() && !status.leader.is_leader() {
+        let stall = detector.tick(&status.disk);
+        metrics().disk_stalled.set(stall.is_some().into());
+        status.service.set_disk_stall(stall);
+        if status.service.serving().cannot_follow().is_some() {
             handles.time_out_all();
         }
     }

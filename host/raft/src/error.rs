@@ -35,7 +35,7 @@ pub enum ProposeError {
     OutOfService(#[from] OutOfService),
     /// Nothing was proposed. Another member may be able to serve the request.
     #[error("{0}")]
-    DiskStalled(std::sync::Arc<String>),
+    NotFollowing(std::sync::Arc<str>),
     #[error("this member is stopping")]
     Stopped,
 }

@@ -132,7 +132,7 @@ impl<R: Send + 'static> RaftHandle<R> {
         command: Command,
         timeout: Duration,
     ) -> Result<impl Future<Output = Result<R, ProposeError>> + Send + 'static, ProposeError> {
-        self.check_disk()?;
+        self.check_following()?;
         if self.waiters.is_full() {
             return Err(ProposeError::TooManyRequests);
         }
@@ -165,12 +165,11 @@ impl<R: Send + 'static> RaftHandle<R> {
         (receiver, output)
     }
 
-    /// Fails fast on a follower with a stalled or full disk, whose clients would otherwise time out.
-    fn check_disk(&self) -> Result<(), ProposeError> {
-        let status = &self.channels.status;
-        match status.disk_fault() {
-            Some(reason) if !status.leader.is_leader() => Err(ProposeError::DiskStalled(reason)),
-            _ => Ok(()),
+    /// Fails fast on a follower that gets no entries, whose clients would otherwise time out.
+    fn check_following(&self) -> Result<(), ProposeError> {
+        match self.channels.status.service.serving().cannot_follow() {
+            Some(reason) => Err(ProposeError::NotFollowing(reason.clone())),
+            None => Ok(()),
         }
     }
 
@@ -182,7 +181,7 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// Waits until this member has applied every write that any member acknowledged before the
     /// call.
     pub async fn read_index(&self) -> Result<(), ProposeError> {
-        self.check_disk()?;
+        self.check_following()?;
         let (done, confirmed) = oneshot::channel();
         self.readers.lock().push(done);
         self.readers_waiting.notify_one();
@@ -363,7 +362,6 @@ impl<R: Send + 'static> RaftHandles<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk_health::StallDetector;
 
     #[test]
     fn only_background_work_is_accepted_while_too_much_is_pending() {
@@ -389,7 +387,7 @@ mod tests {
     /// A member whose disk stalled before it was ready used a whole CPU, and ignored stop signals.
     #[tokio::test(start_paused = true)]
     async fn read_index_is_retried_with_pauses_until_a_stall_ends() {
-        let (status, mut detector) = (Arc::new(MemberStatus::new(0)), StallDetector::default());
+        let status = Arc::new(MemberStatus::new(0));
         let (proposals, _proposed) = mpsc::channel(1);
         let (read_batches, mut batches) = mpsc::channel(1);
         let channels = RaftChannels {
@@ -401,13 +399,11 @@ mod tests {
             read_batches,
         };
         let handle = RaftHandle::<()>::new(0, channels);
-        status.disk.log_writes().begin();
-        while !detector.tick(&status.disk) {}
+        status.service.set_disk_stall(Some("a write hangs".into()));
         let mut retrying = std::pin::pin!(handle.retry_read_index());
         assert!(futures_util::FutureExt::now_or_never(&mut retrying).is_none());
 
-        status.disk.log_writes().end();
-        assert!(!detector.tick(&status.disk));
+        status.service.set_disk_stall(None);
         let reply = async {
             batches.recv().await.expect("a batch").reply.send(Ok(())).expect("the reader waits");
         };

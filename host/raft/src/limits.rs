@@ -88,6 +88,12 @@ pub const PROPOSAL_BATCHES: usize = 1_024;
 pub const RETRY_QUEUE_BYTES: usize = 256 << 20;
 /// Messages with proposals in flight from a follower to the leader. Further ones wait at the follower.
 pub const FORWARDED_BATCHES: usize = 64;
+/// How often the time is doubled that a connection for entries may make no progress, while new ones do
+/// not help. It begins at two election timeouts.
+pub const REDIAL_DOUBLINGS: u32 = 2;
+/// For how many election timeouts a leader that could not commit leaves the next election to the others.
+/// Its log is the longest, so it would win.
+pub const STEP_ASIDE_TIMEOUTS: u32 = 5;
 /// Concurrent connections to the peer port. Further ones are closed on accept. Each member opens
 /// five to each other member, and broken ones may linger.
 pub const PEER_CONNECTIONS: usize = 512;
@@ -146,6 +152,21 @@ pub const OPERATOR_LEADER_HOLD: Duration = Duration::from_secs(10 * 60);
 
 /// How often each member measures its round trips for the metrics. Matches etcd.
 pub const ROUND_TRIP_INTERVAL: Duration = Duration::from_secs(30);
+/// The messages of the large probe. The first fits into one packet on any link, and the last is over
+/// three times the size of a jumbo frame.
+pub const LARGE_PROBE_BYTES: [u32; 4] = [512, 2 << 10, 8 << 10, 32 << 10];
+/// Each of those messages is so many times as large as the previous one, and may take as much longer.
+pub const LARGE_PROBE_GROWTH: u32 = 4;
+/// The further time for each message. TCP retransmits a packet at least twice in it.
+pub const LARGE_PROBE_STALL: Duration = Duration::from_millis(1_500);
+/// The connections on which a message must be lost, so that random loss is not taken for a wrong MTU.
+pub const LARGE_PROBE_ATTEMPTS: u32 = 3;
+/// The delay before each further connection, which a healthy link then does not need.
+pub const LARGE_PROBE_STAGGER: Duration = Duration::from_millis(250);
+/// The time for the whole large probe. The console waits 5 s for the results of all members.
+pub const LARGE_PROBE_TIME: Duration = Duration::from_millis(3_500);
+/// The large probes that a member runs at once, each to all peers. Further ones wait.
+pub const LARGE_PROBES: usize = 4;
 
 // Limits of the log, the state and snapshots.
 

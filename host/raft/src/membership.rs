@@ -185,11 +185,11 @@ pub struct ClusterView<'a> {
     pub own_id: u64,
     pub members: &'a [MemberRecord],
     pub removed: &'a BTreeSet<u64>,
-    /// The other members that have responded recently.
+    /// The other members that have responded recently, and store entries.
     pub active: BTreeSet<u64>,
     /// The last index of the leader's log.
     pub last_index: u64,
-    /// The matched index of the member that the change concerns.
+    /// The matched index of the member that the change concerns. 0 if it stores no entries.
     pub matched_index: u64,
 }
 

@@ -48,6 +48,9 @@ pub async fn follow_metrics(
             let leader = leader_id.map(|id| format!("{id:x}")).unwrap_or_default();
             tracing::info!(term, leader, leads, "leader or term changed");
         }
+        if peers.live_leader().is_none() {
+            peers.status().service.lose_leader();
+        }
         {
             let metrics = metrics.borrow_watched();
             if let Err(fatal) = &metrics.running_state {

@@ -33,6 +33,7 @@ use instar_node::scheduler::Scheduler;
 use instar_raft::error::{ExitReason, StartError};
 use instar_raft::joining::record::Record;
 use instar_storage::{DataDir, Log, LogState, Remains, State, Views};
+use proto::instar::v1::ServingState;
 
 use self::discovery::discover;
 use self::ephemeral::TemporaryDirectory;
@@ -339,7 +340,8 @@ async fn lacks_space(node: &Node) {
     let status = &node.status;
     loop {
         tokio::time::sleep(SPACE_INTERVAL).await;
-        let is_blocked = status.lack_of_space().is_some() || status.budget.has_waiting_writes();
+        let is_full = status.service.state() == ServingState::DiskFull;
+        let is_blocked = is_full || status.budget.has_waiting_writes();
         // An empty state would claim that no key exists, and that authentication is off.
         if is_blocked && status.members.applied().stored.get_node(&node.member_id()).is_some() {
             return;

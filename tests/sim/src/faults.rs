@@ -146,6 +146,9 @@ fn begin(actor: &mut Actor, fault: Fault, host: usize, duration: Duration) -> Re
             }
             world().network.names.swap(host, other, duration);
         }
+        Fault::LostConnection | Fault::LargeWritesStall => {
+            stall_connections(actor, fault, host, duration * 2);
+        }
         _ => disturb_network(actor, fault, host, duration),
     }
     Ok(())
@@ -196,6 +199,30 @@ fn disturb_network(actor: &mut Actor, fault: Fault, host: usize, duration: Durat
             links.for_each(|link| link.bytes_per_second.set(rate, duration * 3));
         }
         _ => unreachable!("{fault:?} is not a fault of the network"),
+    }
+}
+
+/// Injects one of `Fault::OF_CONNECTIONS`.
+pub fn stall_connections(actor: &mut Actor, fault: Fault, host: usize, duration: Duration) {
+    let (network, random) = (&world().network, &mut actor.random);
+    let is_two_way: bool = random.random();
+    if fault == Fault::LargeWritesStall {
+        for other in others(host) {
+            network.link(host, other).drops_large_writes.set((), duration);
+            if is_two_way {
+                network.link(other, host).drops_large_writes.set((), duration);
+            }
+        }
+        return;
+    }
+    let flows = network.stalls.flows_of(host);
+    let count = one_of(random, &[1, 1, 3, flows.len() / 2]);
+    for flow in flows.choose_multiple(random, count) {
+        world().trace.note(format_args!("FAULT stalls {flow:?}, both ways: {is_two_way}"));
+        network.stalls.stall(*flow, duration);
+        if is_two_way {
+            network.stalls.stall(flow.reversed(), duration);
+        }
     }
 }
 

@@ -10,6 +10,7 @@
 mod faults;
 mod operator;
 mod plan;
+mod progress;
 mod recovery;
 mod runner;
 mod scenario;

@@ -17,7 +17,7 @@ use crate::work::{
     membership, modules, recording, watches,
 };
 use crate::world::world;
-use crate::{faults, recovery};
+use crate::{faults, progress, recovery};
 
 /// Members compare their digests every second, and purge their logs more often.
 const IDLE_TIME: Duration = Duration::from_millis(1_500);
@@ -85,6 +85,9 @@ pub async fn run() -> Result<Duration> {
         (actor.shared.recording.timeline(), actor.shared.recording.compacted.get());
     recording::check(operations, timeline.clone())?;
     watchers.iter().try_for_each(|it| watches::check(it, &timeline, (compacted, end)))?;
+    if let Some(fault) = plan.lasting_fault {
+        progress::check(actor, fault).await?;
+    }
     if plan.has(Work::LeaseBacklog) && world().has_spare_starts() {
         expire_backlog(actor).await?;
     }

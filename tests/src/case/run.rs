@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::select::{Pair, is_selected, with_conditions};
 use super::{Case, Schedule, TestContext, Tier, Verdict, logs, print_line};
-use crate::cluster::{Program, StaticServer};
+use crate::cluster::{Program, StaticServer, Switch};
 
 /// The timeout of a case, before it is multiplied by `INSTAR_CAMPAIGN`.
 const CASE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -212,8 +212,12 @@ fn run_one((case, condition): Pair<'_>, seed: u64) -> Result<Verdict> {
     };
     let is_long = case.schedule == Schedule::Compiling || case.tier == Tier::Slow;
     let time_limit = if is_long { LONG_TIMEOUT } else { CASE_TIMEOUT } * u32::try_from(ctx.scale)?;
-    let run = case.run;
+    let Case { run, has_hosts, .. } = *case;
     let thread = thread::spawn(move || -> Result<Verdict> {
+        // The runtime's threads inherit the network namespace.
+        if has_hosts && let Err(lack) = Switch::enter() {
+            return Ok(Verdict::Skipped(format!("no hosts in network namespaces: {lack:#}")));
+        }
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()

@@ -9,6 +9,7 @@
 //! connections hang while either direction is cut.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -18,6 +19,8 @@ use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
+use super::hosts::{NetworkHost, PEER_PORT};
+use super::packets::Rules;
 use super::wire::{self, Shape, Wire};
 use super::{Cluster, Member, dialers, free_port};
 use crate::condition::{Condition, DOMAIN};
@@ -27,27 +30,34 @@ type Link = (String, String);
 
 /// The peer port that a member listens on, and the one that it advertises: its relay's port, or the
 /// same port if it has no relay.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct PeerPort {
     pub listened: u16,
     pub advertised: u16,
+    /// `None` for a port on loopback.
+    pub host: Option<NetworkHost>,
 }
 
 impl PeerPort {
-    /// Allocates a free port, behind a relay if `links` is given.
-    pub fn free(links: Option<&mut Links>) -> Result<Self> {
+    /// Allocates a free port, behind a relay if `links` is given, or on a new host if `rules` is.
+    pub fn new(links: Option<&mut Links>, rules: Option<&Rules>) -> Result<Self> {
+        if rules.is_some() {
+            let host = Some(NetworkHost::new()?);
+            return Ok(Self { listened: PEER_PORT, advertised: PEER_PORT, host });
+        }
         let listened = free_port();
         let advertised = links.map_or(Ok(listened), |links| links.relay(listened))?;
-        Ok(Self { listened, advertised })
+        Ok(Self { listened, advertised, host: None })
     }
 
     /// The advertised peer URL.
-    pub fn url(self) -> String {
-        advertised_url(self.advertised)
+    pub fn url(&self) -> String {
+        if self.host.is_some() { self.listen_url() } else { advertised_url(self.advertised) }
     }
 
-    pub fn listen_url(self) -> String {
-        format!("{}://127.0.0.1:{}", scheme(), self.listened)
+    pub fn listen_url(&self) -> String {
+        let address = self.host.as_ref().map_or(Ipv4Addr::LOCALHOST, |host| host.address);
+        format!("{}://{address}:{}", scheme(), self.listened)
     }
 }
 
@@ -97,7 +107,7 @@ impl Cluster {
     /// Creates a member that will join this cluster. `name` must never have been used. See
     /// `Member::set_initial_cluster`.
     pub fn new_member(&mut self, name: &str) -> Result<Member> {
-        let port = PeerPort::free(self.links.as_mut())?;
+        let port = PeerPort::new(self.links.as_mut(), self.rules.as_ref())?;
         self.members[0].sibling(name, port).with_tls(self.tls.as_ref())
     }
 
@@ -136,8 +146,11 @@ impl Cluster {
         self.block_outbound(at)
     }
 
-    /// Restores all cut links. Their shapes are unchanged.
+    /// Restores all cut links. Their shapes are unchanged. On hosts, ends all packet faults.
     pub fn heal(&self) -> Result<()> {
+        if let Some(rules) = &self.rules {
+            return rules.clear();
+        }
         self.wires()?.known.values().for_each(|wire| wire.set_cut(false));
         Ok(())
     }

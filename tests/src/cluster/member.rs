@@ -15,6 +15,7 @@ use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 use tonic::transport::Endpoint;
 
+use super::hosts::{CLIENT_PORT, NetworkHost, Switch};
 use super::links::PeerPort;
 use super::preload::{preload, require_dynamic_server};
 use super::{READY_TIMEOUT, dialers, free_port};
@@ -46,6 +47,7 @@ pub struct Member {
     /// A change takes effect at the next start.
     pub binary: PathBuf,
     pub(super) has_disk_faults: bool,
+    pub(super) network_host: Option<NetworkHost>,
     host: Option<Host>,
     child: Option<Child>,
     paused: bool,
@@ -71,7 +73,10 @@ impl Member {
         peer_port: PeerPort,
         flags: Vec<String>,
     ) -> Self {
-        let address = format!("127.0.0.1:{}", free_port());
+        let address = match &peer_port.host {
+            Some(host) => format!("{}:{CLIENT_PORT}", host.address),
+            None => format!("127.0.0.1:{}", free_port()),
+        };
         let data_directory = match Host::current() {
             Some(host) => host.volume(directory, name, binary).join(name),
             None => directory.join(name),
@@ -96,6 +101,7 @@ impl Member {
             variables: Vec::new(),
             token: None,
             target: None,
+            network_host: peer_port.host,
             host: Host::current(),
             child: None,
             paused: false,
@@ -172,8 +178,11 @@ impl Member {
         let log = File::options().create(true).append(true).open(&self.log_path);
         let log = log.with_context(|| format!("open {}", self.log_path.display()))?;
         self.log_start = usize::try_from(log.metadata()?.len())?;
-        let mut command = Command::new(&self.binary);
-        command.args(&self.flags).stdin(Stdio::null());
+        let mut command = match &self.network_host {
+            Some(host) => host.command(&self.binary)?,
+            None => Command::new(&self.binary),
+        };
+        command.args(&self.flags).envs(Switch::variables()).stdin(Stdio::null());
         // These would set flags of both servers, or let a member reach a real bucket.
         for (name, _) in std::env::vars_os() {
             if ["ETCD_", "AWS_"].iter().any(|it| name.to_string_lossy().starts_with(it)) {

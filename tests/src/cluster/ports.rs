@@ -9,6 +9,8 @@ use std::ops::Range;
 use parking_lot::Mutex;
 use rand::Rng;
 
+use super::outside;
+
 /// Below the kernel's ephemeral port range, so that a stopped member's port is still free when it
 /// restarts.
 const PORTS: Range<u16> = 11_000..32_000;
@@ -50,5 +52,6 @@ impl Blocks {
 }
 
 fn listen(port: u16) -> Option<TcpListener> {
-    TcpListener::bind(("127.0.0.1", port)).ok()
+    // Other test processes must see a claim, also one by a case that is on hosts.
+    outside(|| Ok(TcpListener::bind(("127.0.0.1", port))?)).ok()
 }

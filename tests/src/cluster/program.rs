@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, bail};
 
+use super::outside;
 use crate::cargo::cargo;
 use crate::etcd::{self, Programs};
 
@@ -53,7 +54,8 @@ impl Program {
 /// etcd's binaries, built once per run, or the build error.
 pub fn etcd_programs() -> Result<&'static Programs, String> {
     static BUILT: OnceLock<Result<Programs, String>> = OnceLock::new();
-    let built = BUILT.get_or_init(|| etcd::programs().map_err(|error| error.to_string()));
+    let built =
+        BUILT.get_or_init(|| outside(|| Ok(etcd::programs()?)).map_err(|error| error.to_string()));
     built.as_ref().map_err(String::clone)
 }
 
@@ -65,7 +67,7 @@ pub fn instarctl() -> Result<PathBuf> {
 /// The server and the client under test, prepared once per run.
 fn binaries() -> Result<&'static (PathBuf, PathBuf)> {
     static PREPARED: OnceLock<Result<(PathBuf, PathBuf), String>> = OnceLock::new();
-    let prepared = PREPARED.get_or_init(|| prepare().map_err(|error| format!("{error:#}")));
+    let prepared = PREPARED.get_or_init(|| outside(prepare).map_err(|error| format!("{error:#}")));
     prepared.as_ref().map_err(|error| anyhow!("{error}"))
 }
 

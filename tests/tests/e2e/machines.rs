@@ -23,7 +23,9 @@ use tonic::codegen::tokio_stream;
 
 pub use commands::{each_file_holds_the_version_in_its_name, upgrade_with_instarctl};
 pub use schemas::schema_migrates_under_load;
-pub use versions::{missing_machine_stalls_the_member, new_binary_keeps_the_active_machine};
+pub use versions::{
+    init_with_twin, missing_machine_stalls_the_member, new_binary_keeps_the_active_machine,
+};
 
 use crate::raw;
 

@@ -60,6 +60,7 @@ mod otel_tracing;
 mod overload;
 mod own_machine;
 mod peer_urls;
+mod progress;
 mod raw;
 mod recovery;
 mod releases;
@@ -371,6 +372,7 @@ fn main() -> ExitCode {
         module_settings::CASES,
         networks::CASES,
         old_clients::CASES,
+        progress::CASES,
         recovery::CASES,
         releases::CASES,
         safeguards::CASES,

@@ -4,11 +4,13 @@
 //! Each derives `:authority` from its endpoints in its own way, so each connects by every `Route`.
 //! With `INSTAR_TEST_SUBJECT=etcd`, the cases show that etcd serves all of them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -16,7 +18,7 @@ use tests::case::{Case, TestContext, Verdict};
 use tests::certificates::Authority;
 use tests::client::Client;
 use tests::cluster::{Cluster, ClusterSpec, READY_TIMEOUT};
-use tests::ctl::{Ctl, text};
+use tests::ctl::Ctl;
 use tests::etcd::{Release, target_dir};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
@@ -46,8 +48,7 @@ enum Route {
 
 enum OldClient {
     Go(PathBuf),
-    /// The path of a Python that has `grpcio`.
-    CCore(PathBuf),
+    CCore(Ctl),
 }
 
 async fn go_client_3_4_works(ctx: TestContext) -> Result<Verdict> {
@@ -77,17 +78,32 @@ async fn go_client_works(ctx: &TestContext, release: Release, version: &str) -> 
 }
 
 async fn grpc_c_core_works(ctx: TestContext) -> Result<Verdict> {
+    match c_core()? {
+        Ok(client) => use_every_route(&ctx, &OldClient::CCore(client)).await,
+        Err(reason) => Ok(Verdict::Skipped(reason)),
+    }
+}
+
+/// Installs `grpcio`, once per run. Returns the command that makes one call, or what this host lacks.
+pub fn c_core() -> Result<Result<Ctl, String>> {
+    static IS_INSTALLED: Mutex<bool> = Mutex::new(false);
     // Debian has `ensurepip` in a package of its own.
     let check = "import ensurepip, sys, venv; assert sys.version_info >= (3, 10)";
-    if Ctl::new("python3").succeeds(&["-c", check]).await.is_err() {
-        let reason = "grpcio needs Python 3.10 or later, on Debian with python3-venv";
-        return Ok(Verdict::Skipped(reason.to_owned()));
+    if !Command::new("python3").args(["-c", check]).output().is_ok_and(|it| it.status.success()) {
+        return Ok(
+            Err("grpcio needs Python 3.10 or later, on Debian with python3-venv".to_owned()),
+        );
     }
     let venv = target_dir().join("grpc-python");
-    Ctl::new("python3").succeeds(&["-m", "venv", &text(&venv)]).await?;
-    let pip = Ctl::new(venv.join("bin/pip")).in_directory(Path::new(PYTHON_CLIENT));
-    pip.succeeds("install --quiet --disable-pip-version-check -r requirements.txt").await?;
-    use_every_route(&ctx, &OldClient::CCore(venv.join("bin/python"))).await
+    let mut is_installed = IS_INSTALLED.lock();
+    if !*is_installed {
+        ensure!(Command::new("python3").args(["-m", "venv"]).arg(&venv).status()?.success());
+        let mut pip = Command::new(venv.join("bin/pip"));
+        pip.args(["install", "--quiet", "--disable-pip-version-check", "-r", "requirements.txt"]);
+        ensure!(pip.current_dir(PYTHON_CLIENT).status()?.success(), "cannot install grpcio");
+        *is_installed = true;
+    }
+    Ok(Ok(Ctl::new(venv.join("bin/python")).flags(&[format!("{PYTHON_CLIENT}/call.py")])))
 }
 
 /// Reports all routes that fail, not only the first.
@@ -151,8 +167,7 @@ impl OldClient {
                 let ctl = Ctl::new(etcdctl).flags("--dial-timeout=20s --command-timeout=20s");
                 use_etcdctl(&ctl.at(endpoints).flags(flags), &observer, key).await?;
             }
-            Self::CCore(python) => {
-                let ctl = Ctl::new(python).flags(&[format!("{PYTHON_CLIENT}/call.py")]);
+            Self::CCore(ctl) => {
                 use_c_core(&ctl.at(endpoints).flags(flags), &observer, key).await?;
             }
         }

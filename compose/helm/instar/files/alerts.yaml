@@ -53,6 +53,16 @@ groups:
         annotations:
           summary: A write to the disk of {{ $labels.instance }} hangs.
 
+      # The other states have alerts of their own.
+      - alert: InstarEntriesDoNotArrive
+        expr: instar_serving_state{state=~"no_entries|cannot_commit"} == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            Heartbeats pass between {{ $labels.instance }} and its peers, but entries do not.
+            instarctl doctor checks the MTU.
+
       - alert: InstarDiskNearlyFull
         expr: (instar_disk_free_bytes >= 0) < instar_state_file_bytes + 512 * 1024 * 1024
         for: 5m

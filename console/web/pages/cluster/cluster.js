@@ -118,10 +118,32 @@ function summary() {
   );
 }
 
+/**
+ * The states in which a member has a fault of its own.
+ * @type {Record<string, string | undefined>}
+ */
+const FAULTS = {
+  SERVING_STATE_DISK_STALLED: "Disk stalled",
+  SERVING_STATE_DISK_FULL: "Disk full",
+  SERVING_STATE_NO_ENTRIES: "Gets no entries",
+  SERVING_STATE_CANNOT_COMMIT: "Cannot commit",
+  SERVING_STATE_CORRUPT: "Corrupt",
+  SERVING_STATE_DAMAGED: "Damaged",
+  SERVING_STATE_STALLED: "Stalled",
+  SERVING_STATE_CATCHING_UP: "Catching up",
+};
+
+/** @param {Api.MemberStatus} of */
+function fault(of) {
+  return FAULTS[of.serving ?? ""];
+}
+
 /** @param {Api.MemberStatus} of */
 function role(of) {
   if (!of.member.name) return badge("warn", "Not started");
   if (!of.reachable) return badge("bad", "Unreachable");
+  const text = fault(of);
+  if (text) return badge("bad", text);
   if (of.member.isLearner) return badge("info", of.is_replica ? "Replica" : "Learner");
   if (of === leader()) return badge("good", "Leader");
   return of.status && !of.status.leader ? badge("warn", "No leader") : badge("neutral", "Follower");
@@ -132,7 +154,7 @@ function controls(of) {
   const { ID, isLearner } = of.member;
   /** @param {string} text @param {() => unknown} action */
   const control = (text, action) => button(text, action, "small", `${text}: ${memberName(ID)}`);
-  const mayLead = of.reachable && !isLearner && of !== leader();
+  const mayLead = of.reachable && !fault(of) && !isLearner && of !== leader();
   return [
     mayLead && control("Make leader", () => transferLeadership(ID)),
     isLearner && control("Promote", () => promoteMember(of)),

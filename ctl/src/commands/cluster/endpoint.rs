@@ -25,7 +25,7 @@ pub async fn health(mut invocation: Invocation) -> Result<(), Failure> {
     if is_unhealthy { Err(Failure::error("unhealthy cluster")) } else { Ok(()) }
 }
 
-/// An endpoint is healthy if it can serve a read and reports no alarm.
+/// An endpoint is healthy if it can serve a read, reports no alarm, and wants clients.
 async fn check_health(invocation: &Invocation, settings: &Settings, endpoint: &str) -> Health {
     let started = Instant::now();
     let queried = async {
@@ -46,7 +46,7 @@ async fn check_health(invocation: &Invocation, settings: &Settings, endpoint: &s
             Ok(response)
                 if response.alarms.iter().all(|it| is_other_member_stalled(it, &response)) =>
             {
-                String::new()
+                refusal(&client).await.unwrap_or_default()
             }
             Ok(response) => {
                 let names = response.alarms.iter().map(|alarm| {
@@ -59,6 +59,16 @@ async fn check_health(invocation: &Invocation, settings: &Settings, endpoint: &s
         },
     };
     Health { endpoint: endpoint.to_owned(), is_healthy: error.is_empty(), took, error }
+}
+
+/// Why a member that can read does not want clients, such as a leader that cannot commit.
+async fn refusal(client: &Client) -> Option<String> {
+    if !client.refuses_clients().await {
+        return None;
+    }
+    let status = rpc!(client, Read, maintenance.status(pb::StatusRequest {}));
+    let reason = status.ok().and_then(|mut status| status.errors.pop());
+    Some(reason.unwrap_or_else(|| "its health service reports NOT_SERVING".to_owned()))
 }
 
 /// Another member's STALLED alarm does not make this endpoint unhealthy.

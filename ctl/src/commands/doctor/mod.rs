@@ -28,7 +28,7 @@ use self::endpoints::{Answer, Endpoint};
 use self::report::{Problem, Report};
 use self::servers::Servers;
 use self::view::View;
-use self::waiting::Waiting;
+use self::waiting::{Others, Waiting};
 use crate::command_line::Invocation;
 use crate::failure::Failure;
 use crate::settings::Settings;
@@ -61,13 +61,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     }
     found.append(&mut view.unchecked);
     found.extend(check_services(servers, &endpoints, best.copied(), &view).await);
-    // Most other problems make a member lag. Only Instar, which measures round trips, reports it.
-    let is_healthy = report.endpoints.is_empty() && !found.iter().any(Finding::is_problem);
-    if let Some(answer) = best
-        && view.round_trips.is_some()
-        && is_healthy
-    {
-        found.extend(lag::check(&answer.client, &view.cluster, timeout).await);
+    // Only Instar, which measures round trips, reports the other members' indexes.
+    if let (Some(answer), Some(measured)) = (best, &view.round_trips) {
+        found.extend(lag::check(&answer.client, &view.cluster, measured, timeout).await);
     }
     report.print()
 }
@@ -85,15 +81,24 @@ async fn report_endpoints(
     let mut waits = endpoints.iter().flat_map(|endpoint| &endpoint.waiting);
     let names_missing = !has_leader && waits.any(Waiting::lacks_quorum);
     let lacks_quorum = names_missing || instar_doctor::has_lost_quorum(&view.cluster);
+    let has_running_majority = has_running_majority(endpoints, view);
     let mut has_named_missing = false;
     for Endpoint { address, waiting, answer } in endpoints {
         let mut problem = match (waiting, answer) {
             (Some(waiting), _) if waiting.lacks_quorum() && has_named_missing => continue,
             (Some(waiting), _) => {
                 has_named_missing |= names_missing && waiting.lacks_quorum();
-                let is_cut_off = waiting.awaits_missing_members()
-                    && (has_leader || view::any_has_quorum(servers.settings, view.missing()).await);
-                waiting.problem(address, is_cut_off)
+                let others = if !waiting.awaits_missing_members() {
+                    Others::Unknown
+                } else if has_leader || view::any_has_quorum(servers.settings, view.missing()).await
+                {
+                    Others::HaveQuorum
+                } else if has_running_majority {
+                    Others::AreRunning
+                } else {
+                    Others::Unknown
+                };
+                waiting.problem(address, others)
             }
             (None, Err(why)) if lacks_quorum => {
                 report.cluster.push(not_checked(address, why));
@@ -113,6 +118,21 @@ async fn report_endpoints(
         let missing = Vec::from_iter(view.missing().map(|member| (member.id, Absence::Reported)));
         view.tried.extend(missing);
     }
+}
+
+/// Whether a majority of the voters answers this host, whatever they say of each other.
+fn has_running_majority(endpoints: &[Endpoint<'_>], view: &View) -> bool {
+    if view.cluster.members.is_empty() {
+        // Members that have never had a quorum list no members. Each names those that it misses, which
+        // are at most all other voters.
+        let waits = Vec::from_iter(endpoints.iter().flat_map(|endpoint| &endpoint.waiting));
+        let missed = waits.iter().map(|waiting| waiting.missed_members()).max().unwrap_or(0);
+        return waits.len() > missed.div_ceil(2).max(1);
+    }
+    let answers = endpoints.iter().flat_map(|endpoint| &endpoint.answer);
+    let ids = Vec::from_iter(answers.flat_map(|it| it.status.header).map(|it| it.member_id));
+    let runs = |id| ids.contains(&id) || view.tried.get(&id) == Some(&Absence::Running);
+    instar_doctor::has_running_majority(&view.cluster, runs)
 }
 
 /// The checks of each endpoint's host, and those that need a leader or a service of Instar.

@@ -16,6 +16,9 @@ use crate::failure::Failure;
 use crate::probe::{self, Fault};
 use crate::settings::{Settings, authority, is_socket};
 
+/// The longest time that the members take for the large probe.
+const LARGE_PROBE_TIME: Duration = Duration::from_secs(4);
+
 #[derive(Default)]
 pub struct View {
     pub cluster: pb::ClusterStatus,
@@ -73,7 +76,11 @@ impl View {
             match rpc!(client, Read, instar_cluster.status(pb::ClusterStatusRequest {})) {
                 Ok(cluster) => self.cluster = cluster,
                 Err(why) => {
-                    return self.unchecked.push(unchecked("the other members' states", &why));
+                    self.unchecked.push(unchecked("the other members' states", &why));
+                    if why.is_unimplemented() {
+                        return;
+                    }
+                    break;
                 }
             }
             if self.missing().next().is_none() {
@@ -81,8 +88,9 @@ impl View {
             }
         }
         for _ in 0..2 {
-            client.restart_timeout(timeout);
-            match rpc!(client, Read, instar_cluster.round_trips(pb::RoundTripsRequest {})) {
+            client.restart_timeout(timeout + LARGE_PROBE_TIME);
+            let request = pb::RoundTripsRequest { with_large_probe: true };
+            match rpc!(client, Read, instar_cluster.round_trips(request)) {
                 Ok(round_trips) => self.round_trips = Some(round_trips),
                 Err(why) => {
                     return self.unchecked.push(unchecked("the links between the members", &why));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hyper::Response;
+use instar_doctor::CHECK_NETWORK;
 
 use super::report::Problem;
 use crate::failure::Cause;
@@ -24,26 +25,46 @@ impl Waiting {
         Cause::of_text(&self.reason) == Cause::NoQuorum
     }
 
+    /// How many members it waits for. Each is listed with its error in parentheses.
+    pub fn missed_members(&self) -> usize {
+        self.reason.split("), ").count()
+    }
+
     /// Whether it takes the others for dead, rather than for members of another cluster.
     pub fn awaits_missing_members(&self) -> bool {
         self.lacks_quorum() && Cause::of_text(&self.advice) == Cause::MembersMissing
     }
 
-    /// A member that `is_cut_off` cannot know that the others still have a quorum, and its own advice
+    /// A member cannot know whether those that it misses are running. If they are, its own advice
     /// would split the cluster.
-    pub fn problem(&self, address: &str, is_cut_off: bool) -> Problem {
+    pub fn problem(&self, address: &str, others: Others) -> Problem {
         let Waiting { reason, advice } = self;
-        if !is_cut_off {
-            return Problem { summary: format!("{address}: {reason}"), advice: advice.clone() };
-        }
-        let reason = reason.split_once(": ").map_or(reason.as_str(), |(_, detail)| detail);
-        Problem {
-            summary: format!("{address} is cut off from the others, which have a quorum: {reason}"),
-            advice: "check the network and the peer certificates between the members, and use \
-                     another endpoint meanwhile"
-                .to_owned(),
+        let summary = format!("{address}: {reason}");
+        match others {
+            Others::Unknown => Problem { summary, advice: advice.clone() },
+            Others::AreRunning => Problem { summary, advice: CHECK_NETWORK.to_owned() },
+            Others::HaveQuorum => {
+                let reason = reason.split_once(": ").map_or(reason.as_str(), |(_, detail)| detail);
+                Problem {
+                    summary: format!(
+                        "{address} is cut off from the others, which have a quorum: {reason}"
+                    ),
+                    advice: "check the network and the peer certificates between the members, and \
+                             use another endpoint meanwhile"
+                        .to_owned(),
+                }
+            }
         }
     }
+}
+
+/// What this host knows of the members that a waiting one misses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Others {
+    Unknown,
+    /// A majority of the voters answers this host.
+    AreRunning,
+    HaveQuorum,
 }
 
 /// `None` if the endpoint does not say that it waits. The other checks report why it is unreachable.

@@ -8,6 +8,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
@@ -25,10 +26,11 @@ const REQUESTS_MAX: usize = 16;
 pub type Requests = Rc<RefCell<mpsc::Sender<pb::WatchRequest>>>;
 
 /// An open watch.
-#[derive(Debug)]
 pub struct WatchStream {
     requests: Requests,
     responses: Streaming<pb::WatchResponse>,
+    /// Completes when the client leaves the endpoint that has the stream.
+    moved: LocalBoxFuture<'static, ()>,
     request: pb::WatchCreateRequest,
     /// The events of fragments since the resume revision: those returned, and those on this stream.
     returned: usize,
@@ -41,6 +43,7 @@ impl WatchStream {
         Ok(Self {
             requests: Rc::new(RefCell::new(requests)),
             responses,
+            moved: Box::pin(client.moved()),
             request,
             returned: 0,
             received: 0,
@@ -51,13 +54,21 @@ impl WatchStream {
     /// the stream.
     pub async fn next(&mut self, client: &Client) -> Result<Option<pb::WatchResponse>, Failure> {
         loop {
-            let mut response = match self.responses.message().await {
+            let received = tokio::select! {
+                biased;
+                received = self.responses.message() => received,
+                () = &mut self.moved => Err(Status::unavailable("the client has moved")),
+            };
+            let mut response = match received {
                 Ok(Some(response)) => response,
                 Ok(None) => return Ok(None),
                 Err(status) if is_lost(&status) => {
+                    // If this call is cancelled, the next one must reopen the stream too.
+                    self.moved = Box::pin(std::future::ready(()));
                     let (requests, responses) = open_stream(client, &self.request).await?;
                     self.requests.replace(requests);
                     self.responses = responses;
+                    self.moved = Box::pin(client.moved());
                     self.received = 0;
                     continue;
                 }

@@ -7,8 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use instar_apply::{Handle, MachineDigest};
 use instar_storage::host_table::digest_name;
+use proto::instar::v1::ServingState;
 use proto::instar::v1::dry_run::Status;
 use proto::instar::{log as log_pb, v1 as pb};
 use tokio::time::Instant;
@@ -30,6 +32,28 @@ pub fn check_not_rolled_back(machines: &pb::Machines) -> Result<(), RequestError
     let message = format!(
         "{rollback}. Deploy a fixed one, or keep {title} with `instarctl machine finalise --expect \
          {name}`"
+    );
+    Err(reject(FAILED_PRECONDITION, message))
+}
+
+/// Fails if a member's state shows that the state machine on probation may be faulty.
+pub async fn check_members(shared: &Shared) -> Result<(), RequestError> {
+    if !instar_apply::slots(&*shared.views.latest()).map_err(unavailable)?.on_probation {
+        return Ok(());
+    }
+    let raft = &shared.node.raft;
+    let members = raft.members();
+    let states = join_all(members.iter().map(|member| raft.serving_state(member.id))).await;
+    let is_suspect = |state| matches!(state, ServingState::Stalled | ServingState::Corrupt);
+    let Some((member, state)) = members.iter().zip(states).find(|(_, state)| is_suspect(*state))
+    else {
+        return Ok(());
+    };
+    let message = format!(
+        "member {} does not serve ({}), and the new state machine may be the cause. Run `instarctl \
+         doctor`; then roll back, or finalise with --force",
+        member.name,
+        state.label()
     );
     Err(reject(FAILED_PRECONDITION, message))
 }

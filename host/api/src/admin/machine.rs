@@ -97,6 +97,7 @@ pub async fn finalise(
     }
     let expected_active = or_active(shared, handle, request.expected_active).await?;
     if !request.force {
+        finalise::check_members(shared).await?;
         finalise::wait_for_proof(shared, handle, &expected_active).await?;
     }
     propose(handle, Kind::Finalise(log_pb::Finalise { expected_active })).await

@@ -5,7 +5,7 @@ pub use instar_node::backup::BackupStream;
 use instar_node::scheduler::Slot;
 use instar_raft::MembershipChange;
 use proto::etcdserverpb::StatusResponse;
-use proto::instar::v1::{ArchiveBaseResponse, RevisionTime, RoundTrips};
+use proto::instar::v1::{ArchiveBaseResponse, RevisionTime, RoundTrips, ServingState};
 
 use super::identity::IdentityBackend;
 use super::member::{MemberRecord, StatusBackend};
@@ -29,7 +29,11 @@ pub trait ClusterBackend: StatusBackend + IdentityBackend {
     fn peer_status(&self, id: u64) -> impl Future<Output = PeerStatus> + Send;
 
     /// Makes a member measure its round trips to the others. `None` if it does not.
-    fn round_trips(&self, id: u64) -> impl Future<Output = Option<RoundTrips>> + Send;
+    fn round_trips(
+        &self,
+        id: u64,
+        with_large_probe: bool,
+    ) -> impl Future<Output = Option<RoundTrips>> + Send;
 
     /// Uploads this member's state to the archive, as a base.
     fn archive_base(
@@ -58,7 +62,7 @@ pub trait MaintenanceBackend: StatusBackend + IdentityBackend {
 /// The outcome of asking another member for its status.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PeerStatus {
-    Reported(Box<StatusResponse>),
+    Reported(Box<StatusResponse>, ServingState),
     /// The member responded, but its binary does not know the request.
     Unsupported,
     /// With the reason.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use instar_metrics::{DiskGauges, MachineGauge, MachineStatus};
 pub use instar_raft::MemberRecord;
-use instar_raft::status::WriteRoom;
+use instar_raft::status::{ServiceStatus, WriteRoom};
 use proto::Alarm;
-use proto::instar::v1::ModuleUsage;
+use proto::instar::v1::{ModuleUsage, ServingState};
 
 use crate::error::RequestError;
 
@@ -34,12 +34,8 @@ pub trait MemberBackend: Send + Sync + 'static {
     /// Waits until this member has applied everything that was committed when the call began.
     fn read_index(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
 
-    /// Waits until this member is out of service. Returns the error that ends client streams, so
-    /// that the clients fail over to another member.
-    fn out_of_service(&self) -> impl Future<Output = RequestError> + Send;
-
-    /// Waits until this member is in service.
-    fn in_service(&self) -> impl Future<Output = ()> + Send;
+    /// Whether this member serves, and what it does with its clients if not.
+    fn service_status(&self) -> &ServiceStatus;
 }
 
 /// For the health checks, and the services that report on this member.
@@ -92,6 +88,7 @@ impl RaftStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStatus {
     pub raft_status: RaftStatus,
+    pub serving: ServingState,
     /// The key-value store's revision.
     pub revision: u64,
     /// The commit index.
@@ -101,8 +98,8 @@ pub struct NodeStatus {
     pub db_size_in_use_bytes: u64,
     pub state_file_bytes: u64,
     pub alarms: Vec<Alarm>,
-    /// Other problems of this member, as messages for the operator.
-    pub errors: Vec<String>,
+    /// Why this member does not serve, as a message for the operator, unless an alarm says it.
+    pub error: Option<String>,
     /// What this member waits for before it can be ready, such as a quorum.
     pub awaited: Option<String>,
 }

@@ -14,6 +14,7 @@ use instar_node::scheduler::Connection;
 use tokio::sync::Notify;
 
 use crate::limits;
+use crate::net::http2::GoAway;
 
 /// State shared by the calls of one connection.
 #[derive(Debug, Default)]
@@ -25,9 +26,14 @@ pub struct SendBacklog {
     pub(crate) scheduled: Arc<Connection>,
     /// Notifies the connection of each chunk of a large request, so that it widens its windows.
     pub(crate) large_request: Notify,
+    pub(crate) go_away: Arc<GoAway>,
 }
 
 impl SendBacklog {
+    pub(crate) fn new(go_away: Arc<GoAway>) -> Self {
+        Self { go_away, ..Self::default() }
+    }
+
     /// Waits until the backlog has room for another response.
     pub(crate) async fn wait_for_room(&self) {
         while !self.has_room() {

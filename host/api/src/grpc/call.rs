@@ -427,6 +427,20 @@ impl<'a> Responder<'a> {
         let _ = self.response.send_response(response, true);
     }
 
+    /// Call it before the call has any effect. Refuses the stream if the client is being sent to another
+    /// member, which `go_away_reason` begins.
+    pub(crate) fn admit(&mut self, go_away_reason: Option<&str>) -> Result<(), Disconnected> {
+        let go_away = &self.backlog.go_away;
+        if let Some(reason) = go_away_reason {
+            go_away.request(reason);
+        }
+        if go_away.admit(self.response.stream_id()) {
+            return Ok(());
+        }
+        self.response.send_reset(Reason::REFUSED_STREAM);
+        Err(Disconnected)
+    }
+
     /// Aborts the call.
     pub(crate) fn reset(mut self) {
         self.reclaim_stream();

@@ -6,10 +6,11 @@ use instar_metrics::metrics;
 use prost::Message;
 use proto::AlarmKind;
 use proto::etcdserverpb::RangeRequest;
+use proto::instar::v1::ServingState;
 
 use super::query::Query;
 use super::response::{HttpResponse, TEXT, error, reply, text_without_sniffing};
-use crate::backend::{KvBackend, RaftStatus, RequestError, StatusBackend};
+use crate::backend::{KvBackend, NodeStatus, RaftStatus, RequestError, StatusBackend};
 use crate::context::Service;
 use crate::grpc::wire::{self, EtcdRequest};
 use crate::identity::Principal;
@@ -22,11 +23,13 @@ pub(crate) async fn health<C: KvBackend + StatusBackend>(
 ) -> HttpResponse {
     let serializable = query.first("serializable") == Some("true");
     let excludes_space = query.has("exclude", AlarmKind::NoSpace.name());
-    let mut status = service.backend.status();
-    if excludes_space {
-        // Disk space is all that is both awaited and an error. A liveness probe's restart would free none.
-        status.errors.retain(|error| Some(error) != status.awaited.as_ref());
-    }
+    let status = service.backend.status();
+    // Liveness probes use these options, and a restart frees no space and repairs no network.
+    let is_excluded = match status.serving {
+        ServingState::DiskFull => excludes_space,
+        ServingState::NoEntries | ServingState::CannotCommit => serializable,
+        _ => false,
+    };
     // Another member's stall does not make this one unhealthy. If this one is stalled, the read
     // reports why.
     let alarms = status.alarms.iter().filter(|alarm| alarm.kind != AlarmKind::Stalled);
@@ -41,7 +44,7 @@ pub(crate) async fn health<C: KvBackend + StatusBackend>(
         "RAFT NO LEADER".to_owned()
     } else {
         match read(service, serializable).await {
-            Ok(()) => status.errors.join("; "),
+            Ok(()) => status.error.filter(|_| !is_excluded).unwrap_or_default(),
             Err(error) => format!("RANGE ERROR:{error}"),
         }
     };
@@ -93,7 +96,7 @@ pub(crate) enum Check {
 enum CheckError {
     #[error(transparent)]
     Read(#[from] RequestError),
-    /// `NodeStatus::awaited`, or the first of `NodeStatus::errors`.
+    /// `NodeStatus::error` or `NodeStatus::awaited`.
     #[error("{0}")]
     Member(String),
     #[error("alarm activated: CORRUPT")]
@@ -161,17 +164,15 @@ impl Check {
                 if let RaftStatus { is_replica: true, leader: 0, .. } = backend.raft_status() {
                     return Err(CheckError::CutOff);
                 }
-                if let Some(awaited) = backend.status().awaited {
-                    return Err(CheckError::Member(awaited));
+                let NodeStatus { serving, error, awaited, .. } = backend.status();
+                if let Some(reason) =
+                    error.clone().filter(|_| !serving.stores_entries()).or(awaited)
+                {
+                    return Err(CheckError::Member(reason));
                 }
                 read(false).await?;
-                // A leader whose disk is stalled can still read.
-                backend
-                    .status()
-                    .errors
-                    .into_iter()
-                    .next()
-                    .map_or(Ok(()), |error| Err(CheckError::Member(error)))
+                // A leader that cannot commit can still read.
+                error.map_or(Ok(()), |error| Err(CheckError::Member(error)))
             }
             Check::DataCorruption => {
                 let alarms = backend.status().alarms;

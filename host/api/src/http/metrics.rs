@@ -48,6 +48,7 @@ async fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Ga
         has_leader: status.raft_status.leader != 0,
         is_leader: status.raft_status.leader == own,
         is_learner: status.raft_status.is_learner,
+        serving: status.serving,
         // An empty store is at revision 1, but the state machine reports that only after its first
         // entry.
         revision: status.revision.max(1),

@@ -5,6 +5,7 @@ use std::net::TcpStream as StdTcpStream;
 use std::os::unix::net::UnixStream as StdUnixStream;
 
 use instar_env::simulator::Connection;
+use instar_net::socket::Accepted;
 pub(crate) use instar_net::socket::{Stream as ClientStream, remote};
 use socket2::SockRef;
 use tokio::net::{TcpStream, UnixStream};
@@ -22,11 +23,12 @@ pub enum Detached {
 impl Detached {
     /// Takes an accepted connection out of this thread's runtime.
     pub(crate) fn new(stream: ClientStream) -> io::Result<Detached> {
+        if let Some(tcp) = stream.tcp() {
+            SockRef::from(tcp).set_tcp_notsent_lowat(limits::UNSENT_SOCKET_BYTES)?;
+        }
         Ok(match stream {
-            ClientStream::Tcp(tcp) => {
-                SockRef::from(&tcp).set_tcp_notsent_lowat(limits::UNSENT_SOCKET_BYTES)?;
-                Detached::Tcp(tcp.into_std()?)
-            }
+            ClientStream::Tcp(tcp) => Detached::Tcp(tcp.into_std()?),
+            ClientStream::Accepted(accepted) => Detached::Tcp(accepted.into_tcp().into_std()?),
             ClientStream::Unix(unix) => Detached::Unix(unix.into_std()?),
             ClientStream::Simulated(stream) => Detached::Simulated(stream),
         })
@@ -35,7 +37,9 @@ impl Detached {
     /// Registers the connection. Call it on the thread that will serve it.
     pub fn attach(self) -> io::Result<ClientStream> {
         Ok(match self {
-            Detached::Tcp(stream) => ClientStream::Tcp(TcpStream::from_std(stream)?),
+            Detached::Tcp(stream) => {
+                ClientStream::Accepted(Accepted::new(TcpStream::from_std(stream)?))
+            }
             Detached::Unix(stream) => ClientStream::Unix(UnixStream::from_std(stream)?),
             Detached::Simulated(stream) => ClientStream::Simulated(stream),
         })
@@ -43,13 +47,11 @@ impl Detached {
 }
 
 /// The first byte of a TLS handshake. Neither HTTP/1.1 nor HTTP/2 starts with it.
-const HANDSHAKE: u8 = 22;
+pub(crate) const HANDSHAKE: u8 = 22;
 
 /// Peeks at the first byte to detect TLS. A Unix socket is bound once, so it never needs detection.
 pub(crate) async fn begins_handshake(stream: &ClientStream) -> io::Result<bool> {
     let mut first = [0];
-    match stream {
-        ClientStream::Tcp(tcp) => Ok(tcp.peek(&mut first).await? == 1 && first == [HANDSHAKE]),
-        ClientStream::Unix(_) | ClientStream::Simulated(_) => Ok(false),
-    }
+    let Some(tcp) = stream.tcp() else { return Ok(false) };
+    Ok(tcp.peek(&mut first).await? == 1 && first == [HANDSHAKE])
 }

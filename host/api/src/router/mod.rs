@@ -1,6 +1,8 @@
 //! Routes a gRPC call: validates its headers, finds the method and runs it under the client's
 //! deadline. If the client disconnects, the call's future is dropped.
 
+mod send_away;
+
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -180,6 +182,8 @@ async fn run<C: Backend>(
         Err(status) => return Ok(Err(status)),
     };
     if method.is_stream() {
+        let reason = send_away::reason(service, method, caller.headers, &Bytes::new());
+        responder.admit(reason.as_deref())?;
         return Box::pin(stream(service, method, caller, body, encoding, responder, meter)).await;
     }
     let backlog = responder.backlog();
@@ -202,6 +206,7 @@ async fn run<C: Backend>(
     };
     meter.received(message.bytes.len());
     let message = &message.bytes;
+    responder.admit(send_away::reason(service, method, caller.headers, message).as_deref())?;
     // Even the length of a password stays out of the logs.
     if !matches!(method, Method::Auth(_)) {
         account.received(message.clone());

@@ -46,19 +46,26 @@ async fn member_status<C: ClusterBackend>(
     member: MemberRecord,
 ) -> MemberStatus {
     let outcome = if member.id == service.settings.member_id {
-        PeerStatus::Reported(Box::new(own_status(service)))
+        PeerStatus::Reported(
+            Box::new(own_status(service)),
+            service.backend.service_status().state(),
+        )
     } else {
         service.backend.peer_status(member.id).await
-    };
-    let (status, reachable, error) = match outcome {
-        PeerStatus::Reported(status) => (Some(*status), true, String::new()),
-        PeerStatus::Unsupported => (None, true, UNSUPPORTED.to_owned()),
-        PeerStatus::Unreachable(reason) => (None, false, reason),
     };
     let (is_replica, Placement { zone, leader_priority }) =
         (member.is_replica, member.placement.clone());
     let member = Some(cluster::member(member));
-    MemberStatus { member, status, reachable, error, is_replica, zone, leader_priority }
+    let known = MemberStatus { member, is_replica, zone, leader_priority, ..Default::default() };
+    match outcome {
+        PeerStatus::Reported(status, state) => {
+            MemberStatus { status: Some(*status), serving: state.into(), reachable: true, ..known }
+        }
+        PeerStatus::Unsupported => {
+            MemberStatus { reachable: true, error: UNSUPPORTED.to_owned(), ..known }
+        }
+        PeerStatus::Unreachable(error) => MemberStatus { error, ..known },
+    }
 }
 
 pub(crate) async fn round_trips<C: ClusterBackend>(
@@ -66,11 +73,12 @@ pub(crate) async fn round_trips<C: ClusterBackend>(
     caller: Caller<'_>,
     message: &Bytes,
 ) -> Result<Frame, Status> {
-    decode::<RoundTripsRequest>(message)?;
+    let RoundTripsRequest { with_large_probe } = decode(message)?;
     check_metadata(service, caller, true)?;
     let _slot = admission::admit_peer_query(service, caller).await?;
     let members = service.backend.members().into_iter();
-    let measured = join_all(members.map(|member| service.backend.round_trips(member.id))).await;
+    let probes = members.map(|member| service.backend.round_trips(member.id, with_large_probe));
+    let measured = join_all(probes).await;
     Ok(Frame::message(&RoundTripsResponse { members: measured.into_iter().flatten().collect() }))
 }
 

@@ -22,6 +22,7 @@ use proto::mvccpb::KeyValue;
 use proto::{etcdserverpb as pb, prefix_end};
 use tokio::sync::watch;
 
+use super::interruption;
 use super::quota;
 use crate::backend::{KvBackend, RequestError, WatchBackend};
 use crate::context::Service;
@@ -201,7 +202,7 @@ impl<C: WatchBackend> LocalWatch<'_, C> {
     pub(crate) async fn next(&self) -> Result<Option<ReceivedEvents>, Status> {
         tokio::select! {
             receive = self.receive() => receive,
-            error = self.client.service.backend.out_of_service() => Err(error.into()),
+            error = interruption::out_of_service(self.client.service) => Err(error.into()),
         }
     }
 

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
+use instar_raft::status::Serving;
 use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
 use tokio::sync::watch;
@@ -20,11 +20,9 @@ use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::Frame;
 use crate::identity::Caller;
 
-/// As in etcd, but also NOT_SERVING while the member is out of service, so that health-checking
-/// clients fail over.
+/// As in etcd, but also NOT_SERVING while clients should use another member.
 fn serving_status<C: MemberBackend>(service: &Service<C>) -> ServingStatus {
-    let is_in_service = service.backend.in_service().now_or_never().is_some();
-    if is_in_service && !*service.stopping.borrow() {
+    if service.backend.service_status().serving().wants_clients() && !*service.stopping.borrow() {
         ServingStatus::Serving
     } else {
         ServingStatus::NotServing
@@ -102,17 +100,18 @@ async fn next_status<C: MemberBackend>(
     service: &Service<C>,
     last_sent: ServingStatus,
 ) -> ServingStatus {
-    match last_sent {
-        ServingStatus::Serving => {
-            service.backend.out_of_service().await;
-            ServingStatus::NotServing
-        }
-        ServingStatus::NotServing => {
-            service.backend.in_service().await;
-            ServingStatus::Serving
-        }
-        ServingStatus::Unknown | ServingStatus::ServiceUnknown => pending().await,
+    if matches!(last_sent, ServingStatus::Unknown | ServingStatus::ServiceUnknown) {
+        return pending().await;
     }
+    let changed = |serving: &Serving| {
+        let status = if serving.wants_clients() {
+            ServingStatus::Serving
+        } else {
+            ServingStatus::NotServing
+        };
+        (status != last_sent).then_some(status)
+    };
+    service.backend.service_status().wait_for(changed).await
 }
 
 /// Ready on any poll after shutdown has begun. The channel wakes its receivers one by one, so its

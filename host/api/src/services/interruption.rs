@@ -1,5 +1,5 @@
-//! Ends a stream or a waiting call when this member goes out of service, or when it loses its leader
-//! and the client requires one.
+//! Ends a stream or a waiting call when this member stops serving, or when it loses its leader and the
+//! client requires one.
 
 use std::future::pending;
 
@@ -20,14 +20,19 @@ pub(crate) async fn interrupted<C: MemberBackend>(
     needs_service: bool,
     headers: &HeaderMap,
 ) -> Status {
-    let out_of_service = async {
-        if needs_service { service.backend.out_of_service().await } else { pending().await }
-    };
+    let stops_serving =
+        async { if needs_service { out_of_service(service).await } else { pending().await } };
     tokio::select! {
         biased;
-        error = out_of_service => error.into(),
+        error = stops_serving => error.into(),
         () = leader_lost(service, headers) => RequestError::NoLeader.into(),
     }
+}
+
+/// Waits until streams must end. Returns the error after which clients reconnect elsewhere.
+pub(crate) async fn out_of_service<C: MemberBackend>(service: &Service<C>) -> RequestError {
+    let reason = service.backend.service_status().wait_for(|it| it.ends_streams().cloned()).await;
+    RequestError::Unavailable(reason.to_string())
 }
 
 /// Waits until this member has had no leader for etcd's grace period, which outlasts a normal

@@ -42,10 +42,7 @@ pub(super) fn own_status<C: StatusBackend>(service: &Service<C>) -> pb::StatusRe
         errors.push("etcdserver: no leader".to_owned());
     }
     errors.extend(status.alarms.iter().map(alarm_text));
-    if status.errors.is_empty() {
-        errors.extend(service.backend.write_room().shortage());
-    }
-    errors.extend(status.errors);
+    errors.extend(status.error.or_else(|| service.backend.write_room().shortage()));
     let header = pb::ResponseHeader {
         cluster_id: service.settings.cluster_id,
         member_id: service.settings.member_id,

@@ -17,6 +17,7 @@ use proto::instar::kv::KeyRange;
 use proto::instar::kv::auth_check::Right;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
+use super::interruption;
 use crate::accounting::{self, Ended};
 use crate::admission;
 use crate::backend::{RequestError, WatchBackend};
@@ -130,7 +131,7 @@ async fn send_queued<C: WatchBackend>(
                 previous =
                     previous_values.of(events, |event| service.backend.previous(event)).await;
                 // A value on a damaged page must not look like one that never existed.
-                if let Some(error) = service.backend.out_of_service().now_or_never() {
+                if let Some(error) = interruption::out_of_service(service).now_or_never() {
                     return Err(error.into());
                 }
             }

@@ -19,7 +19,7 @@ use proto::instar::v1::{
     CallModuleRequest, CallModuleResponse, QueryModuleRequest, QueryModuleResponse,
 };
 use proto::{Alarm, etcdserverpb as pb};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use super::auth::FakeUsers;
 use crate::admin::Admin;
@@ -38,7 +38,6 @@ pub(super) struct Fake {
     /// The number of `raft_status` calls while there was no leader.
     pub(super) leaderless_checks: AtomicU64,
     pub(super) is_learner: AtomicBool,
-    pub(super) is_out_of_service: watch::Sender<bool>,
     pub(super) alarm: parking_lot::Mutex<Option<Alarm>>,
     pub(super) revision: AtomicU64,
     pub(super) db_size_bytes: AtomicU64,
@@ -197,15 +196,15 @@ impl MemberBackend for Fake {
         Ok(())
     }
 
-    async fn out_of_service(&self) -> RequestError {
-        let mut is_out = self.is_out_of_service.subscribe();
-        drop(is_out.wait_for(|is_out| *is_out).await);
-        RequestError::Unavailable("out of service".to_owned())
+    fn service_status(&self) -> &instar_raft::ServiceStatus {
+        &self.scheduler.1.service
     }
+}
 
-    async fn in_service(&self) {
-        let mut is_out = self.is_out_of_service.subscribe();
-        drop(is_out.wait_for(|is_out| !is_out).await);
+impl Fake {
+    pub(super) fn set_out_of_service(&self, is_out: bool) {
+        let reason = || instar_raft::OutOfService::Stalled("out of service".into());
+        self.scheduler.1.set_stalled(is_out.then(reason));
     }
 }
 
@@ -221,7 +220,8 @@ impl StatusBackend for Fake {
             db_size_in_use_bytes: 2048,
             state_file_bytes: 0,
             alarms: self.alarms(),
-            errors: Vec::new(),
+            serving: self.service_status().state(),
+            error: None,
         }
     }
 
@@ -462,7 +462,7 @@ impl ClusterBackend for Fake {
         PeerStatus::Unsupported
     }
 
-    async fn round_trips(&self, _: u64) -> Option<proto::instar::v1::RoundTrips> {
+    async fn round_trips(&self, _: u64, _: bool) -> Option<proto::instar::v1::RoundTrips> {
         None
     }
 

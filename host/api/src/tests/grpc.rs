@@ -303,7 +303,7 @@ async fn out_of_service_member_ends_its_streams() {
         let running = start();
         let (_stream, response) =
             open_stream(running.address, grpc_request(path), first.clone()).await;
-        running.fake.is_out_of_service.send_replace(true);
+        running.fake.set_out_of_service(true);
         assert_eq!(collect(response).await.unwrap().grpc(), unavailable, "{path}");
         let (_stream, response) = open_stream(running.address, grpc_request(path), first).await;
         assert_eq!(collect(response).await.unwrap().grpc(), unavailable, "{path}");
@@ -314,7 +314,7 @@ async fn out_of_service_member_ends_its_streams() {
     let campaign = call(running.address, "/v3electionpb.Election/Campaign", &candidate);
     let sickness = async {
         until("it is a candidate", || running.fake.revision.load(Ordering::SeqCst) == 1).await;
-        running.fake.is_out_of_service.send_replace(true);
+        running.fake.set_out_of_service(true);
     };
     let (reply, ()) = tokio::join!(campaign, sickness);
     assert_eq!(reply.grpc(), unavailable);
@@ -598,7 +598,7 @@ async fn health_is_reported_and_watched() {
     let mut watched = response.await.unwrap().into_body();
     // NOT_SERVING makes health-checking clients fail over.
     for (is_out, status) in [(false, 1), (true, 2), (false, 1)] {
-        running.fake.is_out_of_service.send_replace(is_out);
+        running.fake.set_out_of_service(is_out);
         let reply = call(running.address, path, &everything).await;
         assert_eq!(reply.message::<HealthCheckResponse>().status, status);
         let received = watched.data().await.unwrap().unwrap();

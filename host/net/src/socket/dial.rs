@@ -72,7 +72,7 @@ async fn tcp(address: SocketAddr, source: Option<IpAddr>) -> io::Result<Stream> 
     }
     #[cfg(target_os = "linux")]
     socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(limits::TCP_UNACKNOWLEDGED))?;
-    configure(socket.connect(address).await?)
+    configure(socket.connect(address).await?).map(Stream::Tcp)
 }
 
 /// Returns the first connection that succeeds, and drops the other attempts. The next attempt

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use instar_env::simulator::{self, Listener};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::{Stream, configure};
+use super::{Accepted, Stream, configure};
 use crate::limits;
 
 /// A listening socket that is not registered with a runtime.
@@ -164,9 +164,9 @@ impl Accepting {
         loop {
             let accepted = match &self.0 {
                 // Some systems refuse socket options once the other end is gone.
-                Registered::Tcp(tcp) => {
-                    tcp.accept().await.map(|(stream, _)| configure(stream).ok())
-                }
+                Registered::Tcp(tcp) => tcp.accept().await.map(|(stream, _)| {
+                    configure(stream).ok().map(Accepted::new).map(Stream::Accepted)
+                }),
                 Registered::Unix { socket, .. } => {
                     socket.accept().await.map(|(stream, _)| Some(Stream::Unix(stream)))
                 }

@@ -8,12 +8,26 @@ use instar_env::simulator::Connection;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
+use super::Accepted;
+
 /// A connection that is registered with a runtime.
 #[derive(Debug)]
 pub enum Stream {
     Tcp(TcpStream),
+    Accepted(Accepted),
     Unix(UnixStream),
     Simulated(Box<dyn Connection>),
+}
+
+impl Stream {
+    /// The socket, if this is a TCP connection.
+    pub fn tcp(&self) -> Option<&TcpStream> {
+        match self {
+            Stream::Tcp(tcp) => Some(tcp),
+            Stream::Accepted(accepted) => Some(accepted.tcp()),
+            Stream::Unix(_) | Stream::Simulated(_) => None,
+        }
+    }
 }
 
 /// Evaluates an expression with whichever connection a stream holds.
@@ -21,6 +35,7 @@ macro_rules! with_inner {
     ($stream:expr, $inner:ident => $expression:expr) => {
         match $stream {
             Stream::Tcp($inner) => $expression,
+            Stream::Accepted($inner) => $expression,
             Stream::Unix($inner) => $expression,
             Stream::Simulated($inner) => $expression,
         }

@@ -56,12 +56,16 @@ fn wildcard_falls_back_to_ipv4_unless_the_port_is_in_use() {
 async fn empty_host_is_this_host_and_both_ends_have_tcp_options() {
     let (socket, port) = wildcard();
     let (near, far) = pair(&socket, &format!("http://:{port}")).await;
+    assert!(matches!(far, Stream::Accepted(_)), "{far:?}");
     for end in [near, far] {
-        let Stream::Tcp(tcp) = end else { panic!("it is a TCP connection") };
+        let tcp = end.tcp().expect("a TCP connection");
         assert!(tcp.nodelay().expect("an option"));
-        let options = SockRef::from(&tcp);
+        let options = SockRef::from(tcp);
         assert!(options.keepalive().expect("an option"));
-        assert_eq!(options.tcp_keepalive_interval().expect("an option"), limits::TCP_KEEPALIVE);
+        let idle = options.tcp_keepalive_time().expect("an option");
+        let interval = options.tcp_keepalive_interval().expect("an option");
+        let probes = options.tcp_keepalive_retries().expect("an option");
+        assert_eq!((idle + interval * probes).as_secs(), 60, "the time to find an idle dead host");
     }
 }
 

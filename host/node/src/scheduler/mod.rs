@@ -315,10 +315,7 @@ impl Scheduler {
         let applied = indices.applied();
         let index = indices.committed().saturating_sub(limits::APPLY_LAG_ENTRIES);
         // A member that cannot apply rejects the write at once, with the reason.
-        if applied >= index
-            || service.out_of_service().is_some()
-            || self.status.disk_fault().is_some()
-        {
+        if applied >= index || !service.state().is_healthy() {
             return None;
         }
         Some(index)

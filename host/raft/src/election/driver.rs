@@ -6,8 +6,9 @@
 //! when to campaign (`timer`), send heartbeats and step down. openraft alone still decides what is
 //! granted, stored and committed.
 //!
-//! A leader steps down when no quorum has responded for two election timeouts. It transfers
-//! leadership when its disk stalls or too many log writes are queued.
+//! A leader steps down when no quorum has responded for two election timeouts, or when its entries do not
+//! reach a quorum although the others could form one. It transfers leadership when its disk stalls or too
+//! many log writes are queued.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
+use proto::instar::v1::ServingState;
 use tokio::sync::{Notify, watch};
 
 use super::timer::{ElectionTimer, Timing};
@@ -122,6 +124,7 @@ impl Elections {
         self.timer.lock().heard_leader(Instant::now());
         self.status.leader.record_contact(Duration::ZERO);
         self.status.leader.note_reached();
+        self.status.service.follow(None);
         Ok(())
     }
 
@@ -208,7 +211,7 @@ impl Elections {
 
     fn disk_load(&self) -> DiskLoad {
         DiskLoad {
-            is_stalled: self.status.disk.stall().is_some(),
+            is_stalled: self.status.service.state() == ServingState::DiskStalled,
             queued_writes: self.log.queued_writes(),
         }
     }
@@ -299,9 +302,13 @@ impl Elections {
                 step_down_at = now + (election_timeout * 2).saturating_sub(silence);
             }
             match leader_action(now, step_down_at, self.disk_load()) {
-                LeaderAction::StepDown => self.step_down(vote).await?,
+                LeaderAction::StepDown => {
+                    RarePath::LeaderSteppedDown.reached();
+                    self.step_down(vote, "no quorum has responded for two election timeouts")
+                        .await?;
+                }
                 LeaderAction::Transfer => self.transfer_from_stalled_disk(membership).await,
-                LeaderAction::Continue => {}
+                LeaderAction::Continue => self.check_commits(vote, membership).await?,
             }
             self.raft.trigger().heartbeat().await?;
             let wake_at = tick::next(heartbeat_interval);
@@ -340,10 +347,9 @@ impl Elections {
     /// openraft has no API for stepping down. Granting the next higher vote, unrequested, has that
     /// effect, and a member may always grant a vote. Votes are ordered by term and then by member
     /// ID, so the term stays the same.
-    async fn step_down(&self, own: Vote) -> Result<(), Stopped> {
-        RarePath::LeaderSteppedDown.reached();
+    async fn step_down(&self, own: Vote, reason: &str) -> Result<(), Stopped> {
         let term = own.leader_id.term;
-        tracing::warn!(term, "stepping down: no quorum has responded for two election timeouts");
+        tracing::warn!(term, "stepping down: {reason}");
         let vote = match own.leader_id.node_id.checked_add(1) {
             Some(next_id) => Vote::new(term, next_id),
             None => Vote::new(term + 1, NO_MEMBER),
@@ -351,6 +357,41 @@ impl Elections {
         let last_log_id = self.log.last_log_id();
         let leadership_transfer_from = Some(Vote { committed: true, ..own });
         self.raft.vote(VoteRequest { vote, last_log_id, leadership_transfer_from }).await.map(drop)
+    }
+
+    /// Lets another member lead if this one's entries do not reach a quorum. A transfer cannot do that,
+    /// because its target must first get those entries.
+    async fn check_commits(&self, own: Vote, changer: &MembershipChanger) -> Result<(), Stopped> {
+        let unreached = self.unreached_voters();
+        if unreached.is_empty() || changer.can_commit() {
+            self.status.service.set_cannot_commit(None);
+            return Ok(());
+        }
+        let reason = format!(
+            "this leader cannot commit: its heartbeats reach {}, but its entries do not; check the \
+             network between the members, above all its MTU",
+            unreached.join(", ")
+        );
+        self.status.service.set_cannot_commit(Some(reason.into()));
+        if changer.others_are_a_quorum() {
+            RarePath::LeaderCannotCommit.reached();
+            let pause = self.timing.election_timeout * limits::STEP_ASIDE_TIMEOUTS;
+            self.timer.lock().step_aside(Instant::now() + pause);
+            self.step_down(own, "the other members may be able to commit without this one").await?;
+        }
+        Ok(())
+    }
+
+    /// The names of the voters that respond, and that this leader's entries do not reach.
+    fn unreached_voters(&self) -> Vec<String> {
+        let membership = self.status.members.latest();
+        let is_unreached =
+            |id: &u64| *id != self.peers.own_id() && self.peers.state(*id).is_stuck();
+        let name = |id: u64| match membership.get_node(&id).map(|it| &it.attributes().name) {
+            Some(name) if !name.is_empty() => name.clone(),
+            _ => format!("{id:x}"),
+        };
+        membership.voter_ids().filter(is_unreached).map(name).collect()
     }
 
     /// This member cannot store a vote, so the others must form a quorum without it.

@@ -100,6 +100,11 @@ impl ElectionTimer {
         self.not_before = self.not_before.max(now + self.timing.heartbeat_interval * 2);
     }
 
+    /// Makes this member start no campaign before `until`.
+    pub fn step_aside(&mut self, until: Instant) {
+        self.not_before = self.not_before.max(until);
+    }
+
     fn is_recent(&self, at: Option<Instant>, now: Instant) -> bool {
         at.is_some_and(|at| now < at + self.timing.election_timeout)
     }

@@ -156,6 +156,9 @@ impl Admission {
             }
             Place::New => {}
         }
+        if !self.changer.can_commit() {
+            return Err("too few voters store the leader's entries; run `instarctl doctor`".into());
+        }
         let new_id = rand::random_range(1..=u64::MAX);
         let attempt = self.changer.change_with(|current| {
             // Another change may have come first.

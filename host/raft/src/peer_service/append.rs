@@ -1,26 +1,28 @@
 //! The follower's side of replication: serves streams of entries and streams of heartbeats.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use instar_metrics::metrics;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
-use parking_lot::Mutex;
 use prost::Message;
 use proto::instar::peer as pb;
+use proto::instar::v1::ServingState;
 use tokio::sync::mpsc;
-use tonic::{Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use super::disk_space;
 use super::heartbeats::Heartbeats;
 use super::identity::IdentityCheck;
+use super::inflow::{Inflow, ReadCounter};
 use super::response::{ResponseStream, invalid, stopped};
 use crate::election::driver::Elections;
 use crate::log::store::LogStore;
 use crate::log::sync_scheduler::SyncScheduler;
 use crate::state_machine::Raft;
+use crate::status::LeaderReport;
 use crate::transport::client::Peers;
+use crate::transport::client::append::CARRIES_ENTRIES;
 use crate::types::{self, DecodeError, LogId, TypeConfig};
 
 /// Notifies the election driver when a stream ends for any reason.
@@ -47,6 +49,7 @@ pub struct AppendService {
     peers: Arc<Peers>,
     log: LogStore,
     sync_scheduler: Arc<SyncScheduler>,
+    inflow: Arc<Inflow>,
 }
 
 impl AppendService {
@@ -60,13 +63,20 @@ impl AppendService {
         sync_scheduler: Arc<SyncScheduler>,
     ) -> Self {
         let heartbeats = Heartbeats::start(raft.clone(), peers.status().exit.clone());
-        Self { raft, identity_check, elections, heartbeats, peers, log, sync_scheduler }
+        let inflow = Arc::default();
+        Self { raft, identity_check, elections, heartbeats, peers, log, sync_scheduler, inflow }
     }
 
     pub async fn serve(
         &self,
-        mut messages: Streaming<pb::AppendRequest>,
+        request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<ResponseStream<pb::AppendResponse>, Status> {
+        if request.metadata().contains_key(CARRIES_ENTRIES)
+            && let Some(connection) = request.extensions().get::<ReadCounter>()
+        {
+            self.inflow.add_connection(connection);
+        }
+        let mut messages = request.into_inner();
         let Some(first) = messages.message().await? else { return Ok(Box::pin(stream::empty())) };
         self.identity_check.admit(first.identity.as_ref())?;
         let is_heartbeat = first.heartbeat;
@@ -75,8 +85,7 @@ impl AppendService {
         Ok(if is_heartbeat {
             self.serve_heartbeats(messages, open)
         } else {
-            let status = self.peers.status().clone();
-            self.append_entries(disk_space::admitted(messages, self.log.clone(), status), open)
+            self.append_entries(messages, open)
         })
     }
 
@@ -89,29 +98,33 @@ impl AppendService {
         let heartbeats = self.heartbeats.clone();
         let peers = self.peers.clone();
         let sync_scheduler = self.sync_scheduler.clone();
+        let inflow = self.inflow.clone();
         Box::pin(messages.map(move |message| {
             let message = message?;
             let from = identity_check.admit(message.identity.as_ref())?;
             let traffic = metrics().peers.traffic(from);
             traffic.received_bytes.inc_by(message.encoded_len() as u64);
-            let room_bytes = message.room_bytes;
+            let (room_bytes, report) = (message.room_bytes, leader_report(&message));
             let request = append_request(message).map_err(invalid)?;
             let result = match open.elections().heard_leader(request.vote) {
                 Ok(()) => {
                     peers.status().room.set_reported(room_bytes);
+                    peers.status().service.follow(Some(report));
                     Ok(heartbeats.accept(&request))
                 }
                 Err(higher) => Err(AppendError::HigherVote(higher)),
             };
-            // If this member responded, the leader would count on it and might transfer leadership
-            // to it.
-            if let Some(stall) = peers.status().disk.stall() {
-                return Err(Status::unavailable(stall.as_str()));
+            let serving = peers.status().service.serving();
+            // This member cannot store a vote, so it must not keep a leader in office either.
+            if serving.state == ServingState::DiskStalled {
+                return Err(Status::unavailable(&*serving.reason.unwrap_or_default()));
             }
             let response = pb::AppendResponse {
                 log_busy: sync_scheduler.queued() > 0,
                 needs_tunnel: result.is_ok() && peers.follow(from),
                 room_bytes: Some(disk_space::room_bytes(peers.status())),
+                serving: serving.state.into(),
+                append_bytes: inflow.bytes(),
                 ..append_response(result)
             };
             traffic.sent_bytes.inc_by(response.encoded_len() as u64);
@@ -132,27 +145,31 @@ impl AppendService {
         // Set by the first message: all messages come from the same member.
         let traffic = Arc::new(OnceLock::new());
         let sent = traffic.clone();
-        let unanswered = Arc::new(Mutex::new(VecDeque::new()));
+        let unanswered = self.inflow.begin_stream();
         let skip_queue = unanswered.clone();
-        let requests = messages.map(move |message| {
-            let message = message?;
-            let from = identity_check.admit(message.identity.as_ref())?;
-            let traffic = traffic.get_or_init(|| metrics().peers.traffic(from));
-            traffic.received_bytes.inc_by(message.encoded_len() as u64);
-            unanswered.lock().push_back(message.unanswered);
-            let is_deferrable = message.unhurried;
-            let request = append_request(message).map_err(invalid)?;
-            // A stale leader receives the higher vote from openraft, in response order.
-            open.elections().heard_leader(request.vote).ok();
-            match request.entries.last() {
-                Some(last) if is_deferrable => sync_scheduler.expect_deferrable(last.log_id.index),
-                Some(_) => {}
-                // An empty request gets its response only when all earlier entries are on disk.
-                // Older leaders send their heartbeats this way.
-                None => sync_scheduler.flush_now(),
-            }
-            Ok(request)
-        });
+        let messages = messages.inspect_ok(move |it| unanswered.lock().push_back(it.unanswered));
+        let status = self.peers.status().clone();
+        let requests =
+            disk_space::admitted(messages, self.log.clone(), status).map(move |message| {
+                let message = message?;
+                let from = identity_check.admit(message.identity.as_ref())?;
+                let traffic = traffic.get_or_init(|| metrics().peers.traffic(from));
+                traffic.received_bytes.inc_by(message.encoded_len() as u64);
+                let is_deferrable = message.unhurried;
+                let request = append_request(message).map_err(invalid)?;
+                // A stale leader receives the higher vote from openraft, in response order.
+                open.elections().heard_leader(request.vote).ok();
+                match request.entries.last() {
+                    Some(last) if is_deferrable => {
+                        sync_scheduler.expect_deferrable(last.log_id.index)
+                    }
+                    Some(_) => {}
+                    // An empty request gets its response only when all earlier entries are on disk.
+                    // Older leaders send their heartbeats this way.
+                    None => sync_scheduler.flush_now(),
+                }
+                Ok(request)
+            });
         let admitted = requests.scan(rejections, |rejections, request| {
             let request = match request {
                 Ok(request) => Some(request),
@@ -176,6 +193,16 @@ impl AppendService {
         let rejection = async move { rejected.recv().await.map(Err) };
         let last = stream::once(rejection).filter_map(std::future::ready);
         Box::pin(results.chain(last))
+    }
+}
+
+fn leader_report(heartbeat: &pb::AppendRequest) -> LeaderReport {
+    if !heartbeat.serving().is_healthy() || heartbeat.room_bytes == Some(0) {
+        LeaderReport::DoesNotServe
+    } else if heartbeat.misses_entries {
+        LeaderReport::ServesWithoutThisMember
+    } else {
+        LeaderReport::Serves
     }
 }
 

@@ -11,6 +11,7 @@ use instar_env::RarePath;
 use instar_storage::NoSpace;
 use prost::Message;
 use proto::instar::peer as pb;
+use proto::instar::v1::ServingState;
 use tonic::Status;
 
 use crate::limits;
@@ -31,7 +32,11 @@ struct Arrival {
 
 /// What the leader may count on. A member that has stopped following takes no write, whatever it has free.
 pub(super) fn room_bytes(status: &MemberStatus) -> u64 {
-    if status.lack_of_space().is_some() { 0 } else { status.budget.room_bytes() }
+    if has_stopped(status) { 0 } else { status.budget.room_bytes() }
+}
+
+fn has_stopped(status: &MemberStatus) -> bool {
+    status.service.state() == ServingState::DiskFull
 }
 
 /// Passes each message on once its entries fit.
@@ -43,7 +48,7 @@ pub(super) fn admitted(
     // Raft queues many messages before the log has them.
     let mut passed = LogSizes::default();
     // A refusal ends the stream. Only the messages of a later one show what has committed since.
-    let refused_at = status.lack_of_space().map(|_| status.indices.applied());
+    let refused_at = has_stopped(&status).then(|| status.indices.applied());
     messages.and_then(move |message| {
         let previous = previous_index(&message);
         passed.truncate_after(previous);
@@ -75,7 +80,7 @@ async fn admit(
         let now = Instant::now();
         if now >= *deadline.get_or_insert(now + limits::DISK_ROOM_WAIT) {
             let reason = format!("this member has stopped following its leader: {error}");
-            status.set_lack_of_space(reason.clone());
+            status.set_lack_of_space(&reason);
             return Err(Status::resource_exhausted(reason));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

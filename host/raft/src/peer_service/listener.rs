@@ -15,6 +15,7 @@ use tokio::time::{Sleep, sleep};
 use tokio_util::either::Either;
 use tonic::transport::server::Connected;
 
+use super::inflow::ReadCounter;
 use crate::limits;
 
 /// Accepts connections while slots are free, and closes any others immediately. TLS handshakes run
@@ -66,13 +67,18 @@ async fn handshake(
         None => ServerStream::Plain(stream),
         Some(acceptor) => acceptor.accept(stream, remote).await?,
     };
-    let first_read_timeout = Some(Box::pin(sleep(limits::PEER_FIRST_BYTES_TIMEOUT)));
-    Some(Ok(PeerStream { stream: Either::Left(stream), first_read_timeout, _slot: Some(slot) }))
+    Some(Ok(PeerStream {
+        stream: Either::Left(stream),
+        first_read_timeout: Some(Box::pin(sleep(limits::PEER_FIRST_BYTES_TIMEOUT))),
+        counter: ReadCounter::default(),
+        _slot: Some(slot),
+    }))
 }
 
 /// A tunnel needs no slot, because each follower has at most one.
 pub fn tunnelled(end: DuplexStream) -> io::Result<PeerStream> {
-    Ok(PeerStream { stream: Either::Right(end), first_read_timeout: None, _slot: None })
+    let counter = ReadCounter::default();
+    Ok(PeerStream { stream: Either::Right(end), first_read_timeout: None, counter, _slot: None })
 }
 
 /// A connection from a peer.
@@ -80,13 +86,16 @@ pub struct PeerStream {
     stream: Either<ServerStream<BufReader<socket::Stream>>, DuplexStream>,
     /// The timeout for the first read. After that, HTTP/2 keepalive takes over.
     first_read_timeout: Option<Pin<Box<Sleep>>>,
+    counter: ReadCounter,
     _slot: Option<OwnedSemaphorePermit>,
 }
 
 impl Connected for PeerStream {
-    type ConnectInfo = ();
+    type ConnectInfo = ReadCounter;
 
-    fn connect_info(&self) {}
+    fn connect_info(&self) -> ReadCounter {
+        self.counter.clone()
+    }
 }
 
 impl AsyncRead for PeerStream {
@@ -100,8 +109,10 @@ impl AsyncRead for PeerStream {
         {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
+        let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if read.is_ready() {
+            self.counter.add(buffer.filled().len() - before);
             self.first_read_timeout = None;
         }
         read

@@ -10,6 +10,7 @@ mod disk_space;
 mod handler;
 mod heartbeats;
 mod identity;
+mod inflow;
 mod listener;
 mod response;
 mod server;
@@ -180,7 +181,7 @@ impl PeerService {
 
     fn reject_snapshot(&self, error: SnapshotError) -> Status {
         if let SnapshotError::NoSpace(_) = error {
-            self.status.set_lack_of_space(error.to_string());
+            self.status.set_lack_of_space(&error.to_string());
         }
         error.into_status()
     }
@@ -212,7 +213,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        self.appends.serve(request.into_inner()).await.map(Response::new)
+        self.appends.serve(request).await.map(Response::new)
     }
 
     async fn vote(
@@ -286,11 +287,7 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::ProbeResponse>, Status> {
         let message = request.into_inner();
         self.admit(message.identity.as_ref())?;
-        Ok(Response::new(if message.is_quick {
-            probe::quick(&self.status)
-        } else {
-            probe::own(&self.peers).await
-        }))
+        Ok(Response::new(probe::respond(&self.peers, &self.raft, &message).await))
     }
 
     async fn digests(

@@ -58,7 +58,7 @@ fn uptime_if_healthy(
     followers: &[u64],
     applied_index: u64,
 ) -> Option<Duration> {
-    let RoundTrips { member_id, to } = probe.round_trips.as_ref()?;
+    let RoundTrips { member_id, to, .. } = probe.round_trips.as_ref()?;
     let reaches = |id: &u64| id == member_id || to.iter().any(|it| it.member_id == *id);
     let is_healthy =
         probe.is_serving && probe.applied_index >= applied_index && followers.iter().all(reaches);
@@ -237,8 +237,15 @@ mod tests {
     fn healthy_member_serves_keeps_up_and_reaches_the_voters_that_have_a_leader() {
         let is_healthy = |is_serving, applied_index, reached: &[u64]| {
             let to = reached.iter().map(|&member_id| RoundTrip { member_id, microseconds: 1 });
-            let round_trips = Some(RoundTrips { member_id: 1, to: to.collect() });
-            let probe = ProbeResponse { round_trips, is_serving, applied_index, uptime_ms: 1 };
+            let round_trips =
+                Some(RoundTrips { member_id: 1, to: to.collect(), ..Default::default() });
+            let probe = ProbeResponse {
+                round_trips,
+                is_serving,
+                applied_index,
+                uptime_ms: 1,
+                ..Default::default()
+            };
             uptime_if_healthy(&probe, &[1, 2, 3], 100).is_some()
         };
         assert!(is_healthy(true, 100, &[2, 3]));

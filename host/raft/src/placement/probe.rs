@@ -1,15 +1,18 @@
-//! Measures a member's round trips to the others, and whether it serves.
+//! Measures a member's round trips to the others, and whether it serves. For `doctor`, it also runs
+//! the large probe, and reports the end of the log.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use instar_metrics::{member_label, metrics};
-use proto::instar::peer::ProbeResponse;
+use openraft::async_runtime::watch::WatchReceiver;
+use proto::instar::peer::{ProbeRequest, ProbeResponse};
 use proto::instar::v1::{RoundTrip, RoundTrips};
 use tokio::time::{timeout, timeout_at};
 
 use crate::limits;
+use crate::state_machine::Raft;
 use crate::status::MemberStatus;
 use crate::transport::client::{PeerError, Peers};
 
@@ -21,18 +24,59 @@ pub async fn of(peers: &Peers, id: u64) -> Option<ProbeResponse> {
     if id == peers.own_id() {
         return Some(own(peers).await);
     }
-    timeout(peers.timeout_for(id, limits::PEER_PROBE_TIMEOUT) * 3, peers.probe(id)).await.ok()?.ok()
+    of_peer(peers, id, false).await
+}
+
+async fn of_peer(peers: &Peers, id: u64, with_large_probe: bool) -> Option<ProbeResponse> {
+    let mut limit = peers.timeout_for(id, limits::PEER_PROBE_TIMEOUT) * 3;
+    if with_large_probe {
+        limit =
+            limit.max(peers.timeout_for(id, limits::PEER_PROBE_TIMEOUT + limits::LARGE_PROBE_TIME));
+    }
+    timeout(limit, peers.probe(id, with_large_probe)).await.ok()?.ok()
+}
+
+/// A member's part of the response to Cluster.RoundTrips. The member may be this one.
+pub async fn for_client(
+    peers: &Peers,
+    raft: &Raft,
+    id: u64,
+    with_large_probe: bool,
+) -> Option<RoundTrips> {
+    if id != peers.own_id() {
+        return of_peer(peers, id, with_large_probe).await?.round_trips;
+    }
+    respond(peers, raft, &ProbeRequest { with_large_probe, ..Default::default() }).await.round_trips
+}
+
+pub async fn respond(peers: &Peers, raft: &Raft, request: &ProbeRequest) -> ProbeResponse {
+    if request.is_quick {
+        let padding_bytes = request.padding.len().try_into().ok();
+        return ProbeResponse { padding_bytes, ..quick(peers.status()) };
+    }
+    let large = async {
+        if request.with_large_probe { peers.probe_large(&others(peers)).await } else { Vec::new() }
+    };
+    let (mut response, large_probes) = tokio::join!(own(peers), large);
+    if let Some(measured) = &mut response.round_trips {
+        measured.large_probes = large_probes;
+        measured.last_log_index = raft.metrics().borrow_watched().last_log_index;
+    }
+    response
+}
+
+fn others(peers: &Peers) -> Vec<u64> {
+    let membership = peers.status().members.latest();
+    membership.nodes().map(|(id, _)| *id).filter(|id| *id != peers.own_id()).collect()
 }
 
 /// Takes up to `limits::PEER_PROBE_TIMEOUT`, and two round trips.
 pub async fn own(peers: &Peers) -> ProbeResponse {
     let status = peers.status();
     let member_id = peers.own_id();
-    let membership = status.members.latest();
-    let others: Vec<u64> =
-        membership.nodes().map(|(id, _)| *id).filter(|id| *id != member_id).collect();
-    let measured = join_all(others.into_iter().map(|id| round_trip(peers, id))).await;
-    let round_trips = Some(RoundTrips { member_id, to: measured.into_iter().flatten().collect() });
+    let measured = join_all(others(peers).into_iter().map(|id| round_trip(peers, id))).await;
+    let to = measured.into_iter().flatten().collect();
+    let round_trips = Some(RoundTrips { member_id, to, ..Default::default() });
     ProbeResponse { round_trips, ..quick(status) }
 }
 
@@ -46,11 +90,14 @@ pub async fn measure_regularly(peers: Arc<Peers>) {
 
 /// Without round trips.
 pub fn quick(status: &MemberStatus) -> ProbeResponse {
+    let state = status.service.state();
     ProbeResponse {
         round_trips: None,
-        is_serving: status.service.out_of_service().is_none() && status.disk_fault().is_none(),
+        is_serving: state.is_healthy(),
+        serving: state.into(),
         applied_index: status.indices.applied(),
         uptime_ms: status.leader.elapsed_ms(),
+        padding_bytes: None,
     }
 }
 

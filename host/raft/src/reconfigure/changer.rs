@@ -15,6 +15,7 @@ use instar_config::logging;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant, Precondition, RaftMetrics, ServerState};
+use proto::instar::v1::ServingState;
 use thiserror::Error;
 use tokio::sync::Mutex;
 
@@ -25,6 +26,7 @@ use crate::membership::{
 };
 use crate::state_machine::Raft;
 use crate::status::MemberStatus;
+use crate::transport::client::Peers;
 use crate::types::{Member, MemberAttributes, StoredMembership, TypeConfig, priority};
 
 /// How often the leader tries to finish an incomplete change.
@@ -62,6 +64,7 @@ pub enum Attempt {
 pub struct MembershipChanger {
     own_id: u64,
     raft: Raft,
+    peers: Arc<Peers>,
     status: Arc<MemberStatus>,
     policy: ChangePolicy,
     /// A member that has not responded for this long counts as down.
@@ -73,15 +76,16 @@ pub(crate) type Changes = ChangeMembers<u64, Member>;
 type Metrics = RaftMetrics<TypeConfig>;
 
 impl MembershipChanger {
-    pub fn new(
-        own_id: u64,
-        raft: Raft,
-        status: Arc<MemberStatus>,
-        policy: ChangePolicy,
-        contact_timeout: Duration,
-    ) -> Self {
-        let change_lock = Mutex::default();
-        Self { own_id, raft, status, policy, contact_timeout, change_lock }
+    pub fn new(raft: Raft, peers: Arc<Peers>, policy: ChangePolicy) -> Self {
+        Self {
+            own_id: peers.own_id(),
+            raft,
+            status: peers.status().clone(),
+            policy,
+            contact_timeout: peers.election_timeout(),
+            peers,
+            change_lock: Mutex::default(),
+        }
     }
 
     /// Attempts a change. The caller must set a timeout, because this waits for a quorum.
@@ -185,7 +189,7 @@ impl MembershipChanger {
         let ready = |(id, member): (&u64, &Member)| {
             let is_known = !member.attributes().data_incarnation.is_empty();
             let waits = is_pending_voter(&membership, *id, member);
-            (waits && is_known && has_caught_up(&metrics, *id)).then_some(*id)
+            (waits && is_known && self.keeps_up(&metrics, *id)).then_some(*id)
         };
         if let Some(id) = membership.nodes().find_map(ready) {
             self.promote_to_voter(id).await;
@@ -197,7 +201,7 @@ impl MembershipChanger {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let Some(settled) = self.settled(&metrics) else { return };
         let votes = settled.voter_ids().any(|voter| voter == id);
-        if votes || settled.get_node(&id).is_none() || !has_caught_up(&metrics, id) {
+        if votes || settled.get_node(&id).is_none() || !self.keeps_up(&metrics, id) {
             return;
         }
         let changes = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
@@ -234,7 +238,9 @@ impl MembershipChanger {
             active: self.active(metrics),
             last_index: metrics.last_log_index.unwrap_or(0),
             matched_index: match change {
-                MembershipChange::Promote { id } => matched_index(metrics, *id),
+                MembershipChange::Promote { id } if self.serving(*id).stores_entries() => {
+                    matched_index(metrics, *id)
+                }
                 _ => 0,
             },
         };
@@ -243,7 +249,22 @@ impl MembershipChanger {
         })
     }
 
+    fn serving(&self, id: u64) -> ServingState {
+        self.peers.state(id).serving()
+    }
+
+    fn keeps_up(&self, metrics: &Metrics, id: u64) -> bool {
+        has_caught_up(metrics, id) && self.serving(id).stores_entries()
+    }
+
+    /// The members that help to commit: they respond, and store entries.
     fn active(&self, metrics: &Metrics) -> BTreeSet<u64> {
+        let mut active = self.responding(metrics);
+        active.retain(|id| *id == self.own_id || self.serving(*id).stores_entries());
+        active
+    }
+
+    fn responding(&self, metrics: &Metrics) -> BTreeSet<u64> {
         let Some(heard) = &metrics.heartbeat else { return BTreeSet::new() };
         let is_recent = |instant: &openraft::type_config::alias::InstantOf<TypeConfig>| {
             instant.elapsed() <= self.contact_timeout
@@ -271,7 +292,9 @@ impl MembershipChanger {
 
     fn is_able(&self, id: u64) -> bool {
         let metrics = self.raft.metrics().borrow_watched().clone();
-        self.active(&metrics).contains(&id) && has_caught_up(&metrics, id)
+        self.responding(&metrics).contains(&id)
+            && self.serving(id).is_healthy()
+            && has_caught_up(&metrics, id)
     }
 
     /// For a planned transfer: the able voter of the highest priority, or else the `successor`.
@@ -282,14 +305,16 @@ impl MembershipChanger {
         others.max_by_key(|id| (priority(&membership, *id), *id == fallback)).or(Some(fallback))
     }
 
-    /// The best transferee: the voter with the longest log, preferring those that respond. `None`
-    /// unless this member leads.
+    /// The best transferee: the voter with the longest log, preferring those that are healthy, and then
+    /// those that store entries. `None` unless this member leads.
     pub fn successor(&self) -> Option<u64> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         metrics.replication.as_ref()?;
         let active = self.active(&metrics);
         let others = metrics.membership_config.voter_ids().filter(|id| *id != self.own_id);
-        others.max_by_key(|id| (active.contains(id), matched_index(&metrics, *id)))
+        others.max_by_key(|id| {
+            (active.contains(id), self.serving(*id).is_healthy(), matched_index(&metrics, *id))
+        })
     }
 
     /// Transfers leadership to member `to` on an operator's request, and waits until it leads.
@@ -303,10 +328,9 @@ impl MembershipChanger {
         if !is_voter || !leads {
             return Err(MoveLeaderError::BadTransferee);
         }
-        // A leader serves no requests during a transfer, so fail early if the target is
-        // unreachable.
-        if to != self.own_id && !self.is_active(to) {
-            return Err(MoveLeaderError::TimedOut);
+        // A leader serves no requests during a transfer, so fail early if the target cannot lead.
+        if to != self.own_id {
+            self.check_transferee(to).await?;
         }
         self.status.operator_choice.record(to, self.status.leader.term());
         if to == self.own_id {
@@ -326,6 +350,26 @@ impl MembershipChanger {
         tokio::time::timeout(timeout, elected).await.map_err(|_| MoveLeaderError::TimedOut)
     }
 
+    async fn check_transferee(&self, id: u64) -> Result<(), MoveLeaderError> {
+        if !self.is_responding(id) {
+            return Err(MoveLeaderError::TimedOut);
+        }
+        // The member may have recovered since its last heartbeat response.
+        let peer = self.peers.state(id);
+        drop(tokio::time::timeout(self.contact_timeout / 2, peer.wait_healthy()).await);
+        let state = peer.serving();
+        if !state.is_healthy() {
+            let (member, state) = (format!("{id:x}"), state.label());
+            tracing::warn!(
+                member,
+                state,
+                "refused to transfer leadership: the member does not serve"
+            );
+            return Err(MoveLeaderError::BadTransferee);
+        }
+        Ok(())
+    }
+
     /// Transfers leadership. Returns false if no other member leads within `timeout`.
     pub async fn transfer(&self, to: u64, timeout: Duration) -> bool {
         tracing::info!(to = format!("{to:x}"), "transferring leadership");
@@ -339,19 +383,30 @@ impl MembershipChanger {
         tokio::time::timeout(timeout, replaced).await.is_ok()
     }
 
-    /// Whether the responding voters could elect a leader without this member.
+    /// Whether the other voters could elect a leader and commit without this member. A voter that only
+    /// this member's entries do not reach counts.
     pub fn others_are_a_quorum(&self) -> bool {
         let metrics = self.raft.metrics().borrow_watched().clone();
-        let mut others = self.active(&metrics);
-        others.remove(&self.own_id);
-        let configurations = metrics.membership_config.membership().get_joint_config();
-        configurations.iter().all(|voters| voters.intersection(&others).count() > voters.len() / 2)
+        let mut others = self.responding(&metrics);
+        others.retain(|id| {
+            let state = self.serving(*id);
+            *id != self.own_id && (state.stores_entries() || state == ServingState::NoEntries)
+        });
+        is_quorum(&metrics, &others)
+    }
+
+    /// Whether this leader and the voters that store its entries are a quorum.
+    pub fn can_commit(&self) -> bool {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let mut active = self.active(&metrics);
+        active.insert(self.own_id);
+        is_quorum(&metrics, &active)
     }
 
     /// Whether a member has responded recently.
-    pub fn is_active(&self, id: u64) -> bool {
+    pub fn is_responding(&self, id: u64) -> bool {
         let metrics = self.raft.metrics().borrow_watched().clone();
-        self.active(&metrics).contains(&id)
+        self.responding(&metrics).contains(&id)
     }
 
     /// Proposes the changes, provided that the membership is still the one that they were checked
@@ -388,6 +443,11 @@ fn is_incomplete(membership: &StoredMembership) -> bool {
 
 fn is_pending_voter(membership: &StoredMembership, id: u64, member: &Member) -> bool {
     !member.attributes().is_learner && !membership.voter_ids().any(|voter| voter == id)
+}
+
+fn is_quorum(metrics: &Metrics, ids: &BTreeSet<u64>) -> bool {
+    let configurations = metrics.membership_config.membership().get_joint_config();
+    configurations.iter().all(|voters| voters.intersection(ids).count() > voters.len() / 2)
 }
 
 fn is_committed(metrics: &Metrics) -> bool {

@@ -10,6 +10,7 @@ mod leader;
 mod members;
 mod room;
 mod service;
+mod serving;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,7 +25,8 @@ pub use self::indices::LogIndices;
 pub use self::leader::{LeaderStatus, Leadership};
 pub use self::members::MembershipStatus;
 pub use self::room::{Claim, FollowerRoom, NoRoom, ReportedRoom, ShortageTimer, WriteRoom};
-pub use self::service::{OutOfService, ServiceStatus};
+pub use self::service::ServiceStatus;
+pub use self::serving::{ClientPolicy, LeaderReport, OutOfService, Serving};
 use super::awaited::Awaited;
 use super::background::BackgroundCommands;
 use super::disk_health::DiskHealth;
@@ -50,8 +52,6 @@ pub struct MemberStatus {
     pub awaited: ArcSwapOption<Awaited>,
     /// When a member of another history last called this one, and who that was.
     pub foreign_call: ArcSwapOption<(std::time::Instant, String)>,
-    /// The applied index at which entries or a snapshot did not fit on the disk, and the error.
-    lack_of_space: ArcSwapOption<(u64, String)>,
     task_pending: watch::Sender<bool>,
 }
 
@@ -79,7 +79,6 @@ impl MemberStatus {
             operator_choice: OperatorChoice::default(),
             awaited: ArcSwapOption::empty(),
             foreign_call: ArcSwapOption::empty(),
-            lack_of_space: ArcSwapOption::empty(),
             task_pending: watch::Sender::new(false),
         }
     }
@@ -100,10 +99,12 @@ impl MemberStatus {
                 .send_if_modified(|current| std::mem::replace(current, pending) != pending);
         }
         self.indices.set_applied(index);
+        self.service.note_applied(index);
     }
 
     pub fn set_leader(&self, term: u64, leader_id: Option<u64>, is_leader: bool) {
         self.leader.set(term, leader_id, is_leader);
+        self.service.set_leading(is_leader);
         self.leader.publish_leadership(&self.service);
     }
 
@@ -130,22 +131,11 @@ impl MemberStatus {
         self.leader.publish_leadership(&self.service);
     }
 
-    pub(super) fn set_lack_of_space(&self, error: String) {
-        if self.lack_of_space().is_none() {
-            tracing::warn!("{error}");
-        }
-        self.lack_of_space.store(Some(Arc::new((self.indices.applied(), error))));
-    }
-
-    /// Why the leader's entries or snapshot did not fit on the disk, unless this member has made progress since.
-    pub fn lack_of_space(&self) -> Option<String> {
-        let lack = self.lack_of_space.load();
-        let (index, error) = lack.as_deref()?;
-        if *index == self.indices.applied() { Some(error.clone()) } else { None }
-    }
-
-    /// Why the disk keeps this member from following its leader.
-    pub fn disk_fault(&self) -> Option<Arc<String>> {
-        self.disk.stall().or_else(|| self.lack_of_space().map(Arc::new))
+    /// Records that the leader's entries or snapshot did not fit on the disk. That holds until this
+    /// member applies another entry.
+    pub(super) fn set_lack_of_space(&self, error: &str) {
+        self.service.set_lack_of_space(self.indices.applied(), error);
+        // An entry may have been applied in between.
+        self.service.note_applied(self.indices.applied());
     }
 }

@@ -89,6 +89,10 @@ impl Channel {
         }
     }
 
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
+
     pub(super) fn is_usable(&self) -> bool {
         !self.sender.is_closed() && !self.shared.is_misrouted.load(Ordering::Relaxed)
     }

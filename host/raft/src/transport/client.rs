@@ -7,10 +7,12 @@
 
 pub(crate) mod append;
 mod connection;
+mod large_probe;
 pub(crate) mod tunnel;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -18,6 +20,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use instar_config::Url;
+use instar_env::RarePath;
 use instar_storage::budget::UNLIMITED_BYTES;
 use parking_lot::Mutex;
 use proto::etcdserverpb::StatusResponse;
@@ -92,6 +95,7 @@ pub struct Peers {
     states: Mutex<BTreeMap<u64, Arc<PeerState>>>,
     /// Each install of a snapshot holds a clone.
     installs: Arc<()>,
+    large_probes: tokio::sync::Semaphore,
 }
 
 impl Peers {
@@ -116,6 +120,7 @@ impl Peers {
             read_indexes: StreamPool::default(),
             states: Mutex::default(),
             installs: Arc::default(),
+            large_probes: tokio::sync::Semaphore::new(limits::LARGE_PROBES),
         }
     }
 
@@ -149,6 +154,11 @@ impl Peers {
 
     pub fn election_timeout(&self) -> Duration {
         self.election_timeout
+    }
+
+    /// The leader, unless this member has lost contact with it.
+    pub fn live_leader(&self) -> Option<u64> {
+        self.status.leader.id_within(self.election_timeout * 3)
     }
 
     pub(crate) fn connector(&self) -> &Arc<PeerConnector> {
@@ -208,9 +218,10 @@ impl Peers {
 
     /// Forwards proposals to the leader. Returns false if it did not accept them.
     pub async fn propose(&self, leader_id: u64, batch: &[Proposal]) -> Result<bool, PeerError> {
-        let mut client = tokio::select! {
+        let leader = self.member(leader_id)?;
+        let channel = tokio::select! {
             biased;
-            client = self.client(leader_id, Purpose::Forward) => client?,
+            channel = self.channel(leader_id, &leader, Purpose::Forward) => channel?,
             () = self.status.leader.wait_for(|id| id != Some(leader_id)) => return Ok(false),
         };
         let now = Instant::now();
@@ -224,8 +235,19 @@ impl Peers {
             commands: batch.iter().map(command).collect(),
             timeouts_ms: batch.iter().map(timeout_ms).collect(),
         };
+        let mut client = channel.clone().peer_client();
         let open = |requests| async move { Ok(client.propose(requests).await?.into_inner()) };
-        Ok(self.proposals.call(leader_id, request, open).await?.accepted)
+        let mut response = pin!(self.proposals.call(leader_id, request, open));
+        let overdue = self.timeout_for(leader_id, self.election_timeout * 2);
+        if let Ok(response) = tokio::time::timeout(overdue, &mut response).await {
+            return Ok(response?.accepted);
+        }
+        // The connection may be lost. It may also be slow, so it keeps the proposals that it has.
+        if self.link(leader_id).disconnect_from(Purpose::Forward, &channel) {
+            RarePath::ProposalsRedialled.reached();
+            self.proposals.forget(leader_id);
+        }
+        Ok(response.await?.accepted)
     }
 
     /// Asks the leader for the read index. `None` if it could not confirm its leadership.
@@ -338,20 +360,26 @@ impl Peers {
     }
 
     /// Asks a peer to measure its round trips.
-    pub async fn probe(&self, peer_id: u64) -> Result<pb::ProbeResponse, PeerError> {
-        let request = pb::ProbeRequest { identity: Some(self.identity(peer_id)), is_quick: false };
+    pub async fn probe(
+        &self,
+        peer_id: u64,
+        with_large_probe: bool,
+    ) -> Result<pb::ProbeResponse, PeerError> {
+        let identity = Some(self.identity(peer_id));
+        let request = pb::ProbeRequest { identity, with_large_probe, ..Default::default() };
         Ok(self.client(peer_id, Purpose::Request).await?.probe(request).await?.into_inner())
     }
 
-    /// Whether a peer responds, is in service, and has no stalled disk. An older version can only
-    /// show that it responds.
+    /// Asks a peer for its serving state. `None` if its binary is too old to know the request.
+    pub async fn quick_probe(&self, peer_id: u64) -> Result<Option<pb::ProbeResponse>, PeerError> {
+        let identity = Some(self.identity(peer_id));
+        let request = pb::ProbeRequest { identity, is_quick: true, ..Default::default() };
+        if_known(self.client(peer_id, Purpose::Request).await?.probe(request).await)
+    }
+
+    /// Whether a peer responds, and reports no fault of its own.
     pub async fn is_serving(&self, peer_id: u64) -> bool {
-        let request = pb::ProbeRequest { identity: Some(self.identity(peer_id)), is_quick: true };
-        let Ok(mut client) = self.client(peer_id, Purpose::Request).await else { return false };
-        match client.probe(request).await {
-            Ok(response) => response.into_inner().is_serving,
-            Err(status) => status.code() == tonic::Code::Unimplemented,
-        }
+        self.quick_probe(peer_id).await.is_ok_and(|probe| probe.is_none_or(|it| it.is_serving))
     }
 
     /// Runs a query on the leader's state machine. `None` if it could not confirm its leadership.
@@ -530,22 +558,21 @@ impl Peers {
         member_id: u64,
         purpose: Purpose,
     ) -> Result<PeerClient<Channel>, PeerError> {
-        self.client_at(member_id, &self.member(member_id)?, purpose).await
+        Ok(self.channel(member_id, &self.member(member_id)?, purpose).await?.peer_client())
     }
 
-    async fn client_at(
+    async fn channel(
         &self,
         member_id: u64,
         member: &Member,
         purpose: Purpose,
-    ) -> Result<PeerClient<Channel>, PeerError> {
+    ) -> Result<Channel, DialError> {
         let link = self.link(member_id);
         link.check_move(&member.attributes().peer_urls, || self.callee(member_id, member));
-        let channel = match link.channel(purpose) {
-            Some(channel) => channel,
-            None => link.dial(purpose, self.callee(member_id, member)).await?,
-        };
-        Ok(channel.peer_client())
+        match link.channel(purpose) {
+            Some(channel) => Ok(channel),
+            None => link.dial(purpose, self.callee(member_id, member)).await,
+        }
     }
 }
 

@@ -241,6 +241,12 @@ impl Link {
         self.state.lock().open.remove(&purpose);
     }
 
+    /// Like `disconnect`, unless `channel` has already been replaced. Returns whether it had not.
+    pub fn disconnect_from(&self, purpose: Purpose, channel: &Channel) -> bool {
+        let mut state = self.state.lock();
+        state.open.extract_if(purpose..=purpose, |_, open| open.is_same(channel)).count() > 0
+    }
+
     /// For each heartbeat from this member: opens the connections that clients will need. Returns
     /// whether that has failed, and there is no tunnel either.
     pub fn follow(self: &Arc<Self>, callee: impl Fn() -> Callee) -> bool {

@@ -6,6 +6,7 @@
 pub mod channel;
 pub mod client;
 pub mod connector;
+mod delivery;
 pub(crate) mod error;
 pub(crate) mod lazy_replication;
 mod link;

@@ -1,8 +1,8 @@
-//! A peer's liveness and snapshot status, based on its responses to heartbeats and vote requests.
+//! A peer's liveness, serving state and snapshot status, based on its responses to heartbeats and vote requests.
 //!
 //! These small messages have their own connection, so they show whether the peer is alive however
 //! slow its link is. The connections for entries and snapshots rely on this instead of pings, which
-//! could queue behind their data.
+//! could queue behind their data. `delivery` finds a connection for entries that is lost by itself.
 //!
 //! Bitnami's entrypoint waits for etcd's log line about the first contact with a peer, and deletes
 //! the data directory if it sees the one about a cluster ID mismatch. Both keep etcd's wording.
@@ -10,9 +10,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
+use proto::instar::v1::ServingState;
 use tokio::sync::{Notify, watch};
 
+use super::delivery::Delivery;
 use super::error::PeerError;
 use super::rejection::Rejection;
 use crate::status::ReportedRoom;
@@ -37,6 +39,9 @@ pub struct PeerState {
     /// The first and the last failure since the last message from the peer.
     failures: Mutex<Option<(Instant, Instant)>>,
     is_log_busy: watch::Sender<bool>,
+    /// From the last heartbeat response.
+    serving: watch::Sender<ServingState>,
+    delivery: Mutex<Delivery>,
     /// Whether the leader had purged the peer's next entry at the last heartbeat.
     needs_snapshot: AtomicBool,
     snapshot: Mutex<Option<SentSnapshot>>,
@@ -56,6 +61,8 @@ impl PeerState {
             is_reachable: watch::Sender::new(true),
             failures: Mutex::default(),
             is_log_busy: watch::Sender::new(false),
+            serving: watch::Sender::default(),
+            delivery: Mutex::default(),
             needs_snapshot: AtomicBool::new(false),
             snapshot: Mutex::default(),
             has_failed_delegation: AtomicBool::new(false),
@@ -122,6 +129,30 @@ impl PeerState {
 
     pub fn note_log_busy(&self, is_busy: bool) {
         set(&self.is_log_busy, is_busy);
+    }
+
+    pub fn note_serving(&self, state: ServingState) {
+        self.serving.send_if_modified(|current| std::mem::replace(current, state) != state);
+    }
+
+    /// What the peer has last reported. The leader knows first if its entries do not arrive.
+    pub fn serving(&self) -> ServingState {
+        if self.is_stuck() { ServingState::NoEntries } else { *self.serving.borrow() }
+    }
+
+    /// Whether the peer responds, and entries do not reach it even on a new connection.
+    pub fn is_stuck(&self) -> bool {
+        self.delivery().is_stuck()
+    }
+
+    /// Waits until the peer reports that it is healthy.
+    pub async fn wait_healthy(&self) {
+        // This fails only if the sender is dropped, and it is borrowed here.
+        drop(self.serving.subscribe().wait_for(|state| state.is_healthy()).await);
+    }
+
+    pub(super) fn delivery(&self) -> MutexGuard<'_, Delivery> {
+        self.delivery.lock()
     }
 
     pub fn is_reachable(&self) -> bool {

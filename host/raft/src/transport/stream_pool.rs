@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -19,8 +20,10 @@ use tonic::Status;
 
 /// The idle streams for one RPC. Each peer has as many as the peak number of concurrent requests.
 pub struct StreamPool<Request, Response> {
-    idle: Mutex<BTreeMap<u64, Vec<PooledStream<Request, Response>>>>,
+    idle: Mutex<BTreeMap<u64, Arc<Idle<Request, Response>>>>,
 }
+
+type Idle<Request, Response> = Mutex<Vec<PooledStream<Request, Response>>>;
 
 struct PooledStream<Request, Response> {
     requests: mpsc::Sender<Request>,
@@ -49,7 +52,8 @@ impl<Request: Send + 'static, Response> StreamPool<Request, Response> {
         Opening: Future<Output = Result<Responses, Status>>,
         Responses: Stream<Item = Result<Response, Status>> + Send + 'static,
     {
-        let mut stream = match self.send_on_idle(peer_id, request).await {
+        let pool = self.idle.lock().entry(peer_id).or_default().clone();
+        let mut stream = match Self::send_on_idle(&pool, request).await {
             Ok(stream) => stream,
             Err(request) => {
                 let (requests, receiver) = mpsc::channel(1);
@@ -64,18 +68,22 @@ impl<Request: Send + 'static, Response> StreamPool<Request, Response> {
         let response = stream.responses.next().await;
         let response =
             response.ok_or_else(|| Status::unavailable("the peer ended the stream"))??;
-        self.idle.lock().entry(peer_id).or_default().push(stream);
+        pool.lock().push(stream);
         Ok(response)
+    }
+
+    /// Makes later requests to a peer use new streams. Those in use are closed after their response.
+    pub fn forget(&self, peer_id: u64) {
+        self.idle.lock().remove(&peer_id);
     }
 
     /// Sends on an idle stream. Returns the request if there is none.
     async fn send_on_idle(
-        &self,
-        peer_id: u64,
+        pool: &Idle<Request, Response>,
         mut request: Request,
     ) -> Result<PooledStream<Request, Response>, Request> {
         loop {
-            let idle = self.idle.lock().get_mut(&peer_id).and_then(Vec::pop);
+            let idle = pool.lock().pop();
             let Some(mut stream) = idle else { return Err(request) };
             // No request is outstanding, so anything readable is the end of the stream.
             if stream.responses.next().now_or_never().is_some() {
@@ -96,7 +104,6 @@ impl<Request: Send + 'static, Response> StreamPool<Request, Response> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use tokio::sync::Semaphore;

@@ -150,7 +150,11 @@ impl Exchange {
             let request = pb::FetchStateRequest { cluster_id: identity.cluster_id, term };
             let parts = async { self.in_time(self.client(url).await?.fetch_state(request)).await };
             match parts.await {
-                Ok(parts) => return transfer::receive(parts, identity, staged).await,
+                Ok(parts) => {
+                    let is_up = || self.peers().iter().any(|peer| peer.member_id == peer_id);
+                    let parts = transfer::while_sender_is_up(parts, self.peer_timeout(), is_up);
+                    return transfer::receive(Box::pin(parts), identity, staged).await;
+                }
                 Err(status) => failure = format!("{url}: {}", status.message()),
             }
         }

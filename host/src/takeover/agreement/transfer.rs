@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
@@ -53,6 +54,25 @@ pub fn send(staged: &Staged) -> Result<BoxStream<'static, Result<StatePart, Stat
     Ok(parts.map(|part| part.map(|part| StatePart { part: Some(part) })).boxed())
 }
 
+/// Fails a stream once it has paused for `interval` and its sender is down, so that another member's
+/// state is copied. On a slow link, statuses queue behind the stream, so they alone prove nothing.
+pub fn while_sender_is_up<T>(
+    parts: impl Stream<Item = Result<T, Status>> + Unpin,
+    interval: Duration,
+    is_up: impl Fn() -> bool,
+) -> impl Stream<Item = Result<T, Status>> {
+    stream::unfold((parts, is_up), move |(mut parts, is_up)| async move {
+        let part = loop {
+            match tokio::time::timeout(interval, parts.next()).await {
+                Ok(part) => break part?,
+                Err(_) if is_up() => {}
+                Err(_) => break Err(Status::unavailable("it no longer responds")),
+            }
+        };
+        Some((part, (parts, is_up)))
+    })
+}
+
 /// Creates a durable staged directory from the parts. After a failure the caller deletes it.
 pub async fn receive(
     mut parts: impl Stream<Item = Result<StatePart, Status>> + Unpin,
@@ -86,4 +106,21 @@ pub async fn receive(
     }
     let synced = spawn_blocking(move || file.sync_all()).await;
     Ok(synced.map_err(io::Error::other).flatten().map_err(local)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn paused_stream_fails_only_once_its_sender_is_down() {
+        let checks = Cell::new(0);
+        let is_up = || checks.replace(checks.get() + 1) < 2;
+        let parts = stream::iter([Ok(1)]).chain(stream::pending());
+        let mut parts = Box::pin(while_sender_is_up(parts, Duration::from_millis(1), is_up));
+        assert!(matches!((parts.next().await, checks.get()), (Some(Ok(1)), 0)));
+        assert!(matches!((parts.next().await, checks.get()), (Some(Err(_)), 3)));
+    }
 }

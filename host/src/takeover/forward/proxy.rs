@@ -3,14 +3,15 @@
 //! Each has its own connection to the other member, so a slow client delays no other.
 
 use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::{StreamExt, stream};
 use http::header::{CONTENT_TYPE, UPGRADE};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use http_body::{Body as _, Frame};
-use http_body_util::{BodyExt, BodyStream, StreamBody};
+use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -187,24 +188,24 @@ impl Client {
         if has_only_certificate && upstream.requires_user && !is_open {
             return Err(ONLY_CERTIFICATE);
         }
-        let response = self.send(&upstream.target, request).await?;
+        let response = relayed(&upstream.target, self.send(&upstream.target, request)).await?;
         if !has_only_certificate {
-            return Ok(relayed(response));
+            return Ok(response);
         }
         // Authentication may have been turned on since the last probe. etcd's status is in the
         // headers, or with TLS in the trailers.
         if lacks_user(response.headers()) {
             return Err(ONLY_CERTIFICATE);
         }
-        Ok(relayed(response).map(|body| body.map_frame(explain_missing_user).boxed_unsync()))
+        Ok(response.map(|body| body.map_frame(explain_missing_user).boxed_unsync()))
     }
 
     async fn gateway(&self, request: Request<Incoming>) -> Result<HttpResponse, &'static str> {
         let Upstream { target, .. } = self.upstream(request.headers()).await?;
         if target.is_secure() {
-            self.send(&target, request).await.map(relayed)
+            relayed(&target, self.send(&target, request)).await
         } else {
-            target.send_http1(request.map(BodyExt::boxed_unsync)).await.map(relayed).map_err(lost)
+            relayed(&target, target.send_http1(request.map(BodyExt::boxed_unsync))).await
         }
     }
 
@@ -212,36 +213,53 @@ impl Client {
         &self,
         target: &Arc<Target>,
         request: Request<Incoming>,
-    ) -> Result<Response<Incoming>, &'static str> {
+    ) -> io::Result<Response<Incoming>> {
         let mut connection = self.connection.lock().await;
         let mut sender = match &*connection {
             Some((known, sender)) if Arc::ptr_eq(known, target) && !sender.is_closed() => {
                 sender.clone()
             }
-            _ => {
-                connection.insert((target.clone(), target.connect().await.map_err(lost)?)).1.clone()
-            }
+            _ => connection.insert((target.clone(), target.connect().await?)).1.clone(),
         };
         drop(connection);
-        target.send(&mut sender, request.map(BodyExt::boxed_unsync)).await.map_err(lost)
+        target.send(&mut sender, request.map(BodyExt::boxed_unsync)).await
     }
 }
 
-fn lost(error: std::io::Error) -> &'static str {
+fn lost(error: io::Error) -> &'static str {
     logging::debug!(%error, "cannot forward a call");
     CONNECTION_LOST
 }
 
-/// Ends a body that breaks off with `Unavailable`, after which clients retry.
-fn relayed(response: Response<Incoming>) -> HttpResponse {
-    response.map(|body| {
+/// Awaits a response. If its body breaks off or its target is abandoned, ends the call with
+/// `Unavailable`, after which clients retry.
+async fn relayed(
+    target: &Arc<Target>,
+    response: impl Future<Output = io::Result<Response<Incoming>>>,
+) -> Result<HttpResponse, &'static str> {
+    let mut abandoned = Box::pin(target.clone().abandoned());
+    let response = tokio::select! {
+        response = response => response.map_err(lost)?,
+        () = &mut abandoned => return Err(CONNECTION_LOST),
+    };
+    Ok(response.map(|body| {
         if body.is_end_stream() {
             return Default::default();
         }
-        let ended = |_| Frame::trailers(unavailable(CONNECTION_LOST));
-        let frames = BodyStream::new(body).map(move |frame| Ok(frame.unwrap_or_else(ended)));
-        StreamBody::new(frames).boxed_unsync()
-    })
+        let frames = stream::unfold(Some((body, abandoned)), async |open| {
+            let (mut body, mut abandoned) = open?;
+            let frame = tokio::select! {
+                biased;
+                frame = body.frame() => frame?.ok(),
+                () = &mut abandoned => None,
+            };
+            Some(match frame {
+                Some(frame) => (frame, Some((body, abandoned))),
+                None => (Frame::trailers(unavailable(CONNECTION_LOST)), None),
+            })
+        });
+        StreamBody::new(frames.map(Ok)).boxed_unsync()
+    }))
 }
 
 fn explain_missing_user(frame: Frame<Bytes>) -> Frame<Bytes> {

@@ -2,9 +2,12 @@
 //!
 //! The probe is a linearizable read without credentials. It shows whether the member has a quorum,
 //! and whether authentication is on.
+//!
+//! New calls move to another member as soon as a probe fails. Open calls end only once a member fails a
+//! probe while another one works, so an election ends none.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::{BufMut, Bytes};
 use http::header::{CONTENT_TYPE, TE};
@@ -19,7 +22,7 @@ use instar_config::{AllowedNames, Security, TransportSecurity, Url, logging};
 use instar_net::tls::{CertificateError, Connector};
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::limits;
@@ -46,6 +49,8 @@ pub struct EtcdCluster {
 pub struct Target {
     url: Url,
     connector: Arc<Connector>,
+    /// Set when the calls that are still open on this target must end.
+    abandoned: SetOnce<()>,
 }
 
 /// The member that calls are forwarded to.
@@ -84,7 +89,11 @@ impl Upstreams {
         let mut targets = Vec::new();
         for (number, connector) in self.connectors.iter().enumerate() {
             let urls = cluster.client_urls.iter().filter(|url| number == 0 || url.is_secure());
-            let target = |url: &Url| Target { url: url.clone(), connector: connector.clone() };
+            let target = |url: &Url| Target {
+                url: url.clone(),
+                connector: connector.clone(),
+                abandoned: SetOnce::new(),
+            };
             targets.extend(urls.map(target).map(Arc::new));
         }
         targets
@@ -93,11 +102,12 @@ impl Upstreams {
     /// Keeps the returned value up to date, and sets it to `None` for good once `stopped` is set.
     pub fn start(self, mut stopped: watch::Receiver<bool>) -> watch::Receiver<Option<Upstream>> {
         let (current, receiver) = watch::channel(None);
+        let upstreams = Arc::new(self);
         tokio::spawn(async move {
             tokio::select! {
                 biased;
                 _ = stopped.wait_for(|stopped| *stopped) => {}
-                () = self.follow(&current) => {}
+                () = upstreams.follow(&current) => {}
             }
             current.send_replace(None);
             current.closed().await;
@@ -105,7 +115,7 @@ impl Upstreams {
         receiver
     }
 
-    async fn follow(&self, current: &watch::Sender<Option<Upstream>>) {
+    async fn follow(self: &Arc<Self>, current: &watch::Sender<Option<Upstream>>) {
         let mut next_warning = Instant::now();
         loop {
             // Until etcd has been asked, the URLs may be incomplete.
@@ -115,6 +125,8 @@ impl Upstreams {
                 let error = self.follow_target(&target, current).await;
                 if current.send_replace(None).is_some() {
                     next_warning = Instant::now();
+                    let former = Arc::downgrade(&target);
+                    tokio::spawn(self.clone().watch_former(former, current.subscribe()));
                 }
                 failures.push(format!("{}: {error}", target.url));
             }
@@ -137,27 +149,48 @@ impl Upstreams {
         target: &Arc<Target>,
         current: &watch::Sender<Option<Upstream>>,
     ) -> io::Error {
-        let began = Instant::now();
-        let mut sender = match target.connect().await {
-            Ok(sender) => sender,
-            Err(error) => return error,
-        };
-        // A linearizable read through a follower takes three round trips.
-        let limit = limits::FORWARD_TIMEOUT + began.elapsed() * 3;
-        loop {
-            let probe = timeout(limit, self.probe(target, &mut sender));
-            let requires_user = match probe.await.map_err(io::Error::from).flatten() {
-                Ok(requires_user) => requires_user,
-                Err(error) => return error,
-            };
-            if current
-                .send_replace(Some(Upstream { target: target.clone(), requires_user }))
-                .is_none()
-            {
+        let publish = |requires_user| {
+            let upstream = Upstream { target: target.clone(), requires_user };
+            if current.send_replace(Some(upstream)).is_none() {
                 tracing::info!(url = %target.url, "forwarding clients");
             }
+            true
+        };
+        let ended = self.probe_while(target, publish).await;
+        ended.expect_err("only a failure ends the probes")
+    }
+
+    /// Ends the calls on a target that is no longer used for new ones, if it fails while another works.
+    async fn watch_former(
+        self: Arc<Self>,
+        former: Weak<Target>,
+        mut current: watch::Receiver<Option<Upstream>>,
+    ) {
+        while current.wait_for(Option::is_some).await.is_ok()
+            && let Some(target) = former.upgrade()
+        {
+            let is_in_use = |_| former.strong_count() > 1;
+            let Err(error) = self.probe_while(&target, is_in_use).await else { return };
+            // The other member's probe may be about to fail too.
+            current.mark_unchanged();
+            if current.changed().await.is_ok() && current.borrow().is_some() {
+                tracing::warn!(url = %target.url, %error, "ending the calls that were forwarded here");
+                // Only this task sets it.
+                return drop(target.abandoned.set(()));
+            }
+        }
+    }
+
+    /// Probes a target until that fails, or `go_on` returns false. `go_on` gets each probe's result.
+    async fn probe_while(&self, target: &Target, go_on: impl Fn(bool) -> bool) -> io::Result<()> {
+        let began = Instant::now();
+        let mut sender = target.connect().await?;
+        // A linearizable read through a follower takes three round trips.
+        let limit = limits::FORWARD_TIMEOUT + began.elapsed() * 3;
+        while go_on(timeout(limit, self.probe(target, &mut sender)).await??) {
             sleep(limits::FORWARD_PROBE_INTERVAL).await;
         }
+        Ok(())
     }
 
     /// Returns whether authentication is on.
@@ -200,6 +233,11 @@ pub fn lacks_user(status: &HeaderMap) -> bool {
 impl Target {
     pub fn is_secure(&self) -> bool {
         self.url.is_secure()
+    }
+
+    /// Waits until the calls on this target must end.
+    pub async fn abandoned(self: Arc<Self>) {
+        self.abandoned.wait().await;
     }
 
     async fn dial(&self) -> io::Result<impl hyper::rt::Read + hyper::rt::Write + Unpin + use<>> {

@@ -35,11 +35,17 @@ pub enum Fault {
     AddressSwap,
     /// A member's name leads nowhere, so it can dial its peers but they cannot dial it.
     WrongName,
+    /// Some of a member's connections to peers stop delivering, in one or both directions. New ones
+    /// work.
+    LostConnection,
+    /// A member's connections to peers stop at their first large write, as with a wrong MTU.
+    LargeWritesStall,
 }
 
 impl Fault {
     pub const OF_NAMES: [Self; 3] = [Self::SlowLookups, Self::AddressSwap, Self::WrongName];
-    /// All but those of names.
+    pub const OF_CONNECTIONS: [Self; 2] = [Self::LostConnection, Self::LargeWritesStall];
+    /// All others.
     pub const GENERAL: [Self; 21] = [
         Self::Crash,
         Self::Restart,

@@ -26,6 +26,10 @@ pub const MAX_MEMBERS: usize = 5;
 /// The hosts for members: one more, to replace any of them.
 pub const MEMBER_HOSTS: usize = MAX_MEMBERS + 1;
 
+/// The other faults of a run with a lasting fault end this much earlier, so that it costs the same
+/// CPU time. Only one client works during the lasting fault.
+const LASTING_FAULT_COST: Duration = Duration::from_secs(1);
+
 /// The limits that a seed may lower, each with its choices. The names are those of `tunable!`.
 const LOW_LIMITS: [(&str, &[u64]); 27] = [
     ("APPEND_REQUEST_BYTES", &[1, 4_096]),
@@ -135,6 +139,8 @@ pub struct Plan {
     /// Each host's zone and leader priority. Empty if the members have none.
     pub placements: Vec<(char, u32)>,
     pub operator: Option<Operator>,
+    /// The fault during which the healthy members must commit, after the other work.
+    pub lasting_fault: Option<Fault>,
     /// Where compiled components are. It is the same for all seeds.
     pub machine_cache: PathBuf,
 }
@@ -178,6 +184,7 @@ impl Plan {
             replicas: 0,
             placements: Vec::new(),
             operator: None,
+            lasting_fault: None,
             machine_cache,
         };
         let plan = if seed < FIRST_LONG_SEED { plan } else { plan.lengthened() };
@@ -198,7 +205,22 @@ impl Plan {
             // With its real value, no run writes enough to use up the reserve.
             plan.limits.insert("DISK_MARGIN_BYTES", one_of(random, &[1 << 16, 1 << 18, 1 << 22]));
         }
-        plan
+        plan.with_connection_faults(random)
+    }
+
+    fn with_connection_faults(mut self, random: &mut StdRng) -> Self {
+        if random.random_bool(0.3) {
+            self.faults.extend(Fault::OF_CONNECTIONS.iter().filter(|_| random.random_bool(0.7)));
+        }
+        self.lasting_fault = match self.seed % 10 {
+            2 | 5 => Some(Fault::LostConnection),
+            4 | 6 => Some(Fault::LargeWritesStall),
+            _ => None,
+        };
+        if self.lasting_fault.is_some() {
+            self.faulty_time -= LASTING_FAULT_COST;
+        }
+        self
     }
 
     /// Adds an operator, and removes what would take the quorum that it relies on.
@@ -327,6 +349,7 @@ impl std::fmt::Display for Plan {
         writeln!(f, "sites    {} replicas, {:?}", self.replicas, self.placements)?;
         self.archive.iter().try_for_each(|archive| writeln!(f, "archive  {archive:?}"))?;
         self.operator.iter().try_for_each(|operator| writeln!(f, "operator {operator:?}"))?;
+        self.lasting_fault.iter().try_for_each(|fault| writeln!(f, "lasting  {fault:?}"))?;
         write!(f, "faults   {:?}, {} at once, for {faulty_time:?}", self.faults, self.injectors)
     }
 }

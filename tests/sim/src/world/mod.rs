@@ -13,10 +13,12 @@ mod disk;
 mod environment;
 mod heap;
 pub mod libc_calls;
+mod link;
 mod member;
 mod messages;
 mod names;
 mod network;
+mod stalls;
 mod threads;
 pub mod trace;
 
@@ -36,6 +38,7 @@ pub use self::disk::DataFile;
 pub use self::member::{Data, Death, Member};
 use self::network::Network;
 pub use self::network::{CLIENT_PORT, PEER_PORT, connect};
+pub use self::stalls::SMALL_WRITE_BYTES;
 use self::trace::Trace;
 pub use crate::plan::MEMBER_HOSTS;
 use crate::plan::Plan;
@@ -210,6 +213,11 @@ impl<T: Copy> Until<T> {
     pub fn get(&self) -> Option<T> {
         let (value, end) = self.0.get();
         (world().now() < end).then_some(value)
+    }
+
+    /// How long the value still holds.
+    pub fn left(&self) -> Duration {
+        self.0.get().1.saturating_sub(world().now())
     }
 
     pub fn clear(&self) {

@@ -10,7 +10,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -19,41 +19,20 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
+use super::link::Link;
 use super::names::Names;
-use super::{HOST_NAMES, HOSTS, Member, Until, libc_calls, world};
+use super::stalls::{Flow, SMALL_WRITE_BYTES, Stalls};
+use super::{HOST_NAMES, HOSTS, Member, libc_calls, world};
 
 pub const CLIENT_PORT: u16 = 2379;
 pub const PEER_PORT: u16 = 2380;
 
-/// One direction between two hosts.
-#[derive(Default)]
-pub struct Link {
-    pub cut: Until<()>,
-    pub bytes_per_second: Until<u32>,
-    /// Connections from before the last reset fail when they are next used.
-    resets: Cell<u32>,
-    readers: RefCell<Vec<Waker>>,
-}
-
-impl Link {
-    fn poll_open(&self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.cut.get().is_none() {
-            return Poll::Ready(());
-        }
-        let mut readers = self.readers.borrow_mut();
-        if !readers.iter().any(|reader| reader.will_wake(cx.waker())) {
-            readers.push(cx.waker().clone());
-        }
-        world().network.has_readers.set(true);
-        Poll::Pending
-    }
-}
-
 #[derive(Default)]
 pub struct Network {
     pub names: Names,
+    pub stalls: Stalls,
     links: [[Link; HOSTS]; HOSTS],
-    has_readers: Cell<bool>,
+    pub(super) has_readers: Cell<bool>,
     /// The sockets of each host.
     sockets: [RefCell<Vec<Weak<dyn Close>>>; HOSTS],
 }
@@ -110,10 +89,12 @@ impl Network {
 
     pub fn heal(&self) {
         self.names.heal();
+        self.stalls.heal();
         for (from, links) in self.links.iter().enumerate() {
             for (to, link) in links.iter().enumerate() {
                 link.cut.clear();
                 link.bytes_per_second.clear();
+                link.drops_large_writes.clear();
                 if from < to {
                     self.set_latency(from, to, world().plan.network_latency);
                 }
@@ -123,6 +104,7 @@ impl Network {
 
     /// Closes the sockets that the current host's last process has left.
     pub(super) fn close_sockets(&self) {
+        self.stalls.open.borrow_mut().retain(|flow| flow.to.0 != current_host());
         self.sockets[current_host()]
             .take()
             .iter()
@@ -135,12 +117,8 @@ impl Network {
         if !self.has_readers.take() {
             return;
         }
-        for link in self.links.iter().flatten().filter(|link| !link.readers.borrow().is_empty()) {
-            match link.cut.get() {
-                Some(()) => self.has_readers.set(true),
-                None => link.readers.take().into_iter().for_each(Waker::wake),
-            }
-        }
+        self.links.iter().flatten().for_each(Link::wake_readers);
+        self.stalls.wake_readers();
     }
 }
 
@@ -157,7 +135,7 @@ pub async fn connect(remote: usize, port: u16) -> io::Result<Box<dyn Connection>
     poll_fn(|cx| world().network.link(own, remote).poll_open(cx)).await;
     let connected = TcpStream::connect((HOST_NAMES[remote], port)).await;
     poll_fn(|cx| world().network.link(remote, own).poll_open(cx)).await;
-    Ok(Socket::boxed(connected?, remote))
+    Socket::boxed(connected?, remote)
 }
 
 pub(super) fn listen(port: u16) -> io::Result<Box<dyn Listener>> {
@@ -180,7 +158,7 @@ impl Listener for Listening {
             let listener = self.0.lock().clone().ok_or(io::ErrorKind::NotConnected)?;
             let (stream, from) = listener.accept().await?;
             let remote = HOST_NAMES.iter().position(|name| turmoil::lookup(*name) == from.ip());
-            Ok(Socket::boxed(stream, remote.expect("the connection comes from a host")))
+            Socket::boxed(stream, remote.expect("the connection comes from a host"))
         })
     }
 }
@@ -191,13 +169,26 @@ struct Socket {
     own: usize,
     remote: usize,
     resets: u32,
+    /// The direction that this end reads.
+    flow: Flow,
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        world().network.stalls.open.borrow_mut().retain(|flow| *flow != self.flow);
+    }
 }
 
 impl Socket {
-    fn boxed(stream: TcpStream, remote: usize) -> Box<dyn Connection> {
+    fn boxed(stream: TcpStream, remote: usize) -> io::Result<Box<dyn Connection>> {
         let own = current_host();
         let resets = world().network.link(remote, own).resets.get();
-        Box::new(Self { stream: Descriptor::open(stream), own, remote, resets })
+        let (from, to) = ((remote, stream.peer_addr()?.port()), (own, stream.local_addr()?.port()));
+        let flow = Flow { from, to };
+        if from.1 == PEER_PORT || to.1 == PEER_PORT {
+            world().network.stalls.open.borrow_mut().push(flow);
+        }
+        Ok(Box::new(Self { stream: Descriptor::open(stream), own, remote, resets, flow }))
     }
 
     /// The tasks of a killed process run until the end of the tick, but nobody hears them.
@@ -234,6 +225,7 @@ impl AsyncRead for Socket {
     ) -> Poll<io::Result<()>> {
         let (link, before) = (self.incoming(), buffer.filled().len());
         ready!(link.poll_open(cx));
+        ready!(world().network.stalls.poll_open(self.flow, cx));
         ready!(self.poll_usable())?;
         ready!(self.poll_stream(|it| it.poll_read(cx, buffer)))?;
         if let Some(rate) = link.bytes_per_second.get() {
@@ -253,6 +245,10 @@ impl AsyncWrite for Socket {
         ready!(self.poll_usable())?;
         let written = ready!(self.poll_stream(|it| it.poll_write(cx, bytes)))?;
         world().trace.record(self.remote as u64, &bytes[..written]);
+        let large_writes = &world().network.link(self.own, self.remote).drops_large_writes;
+        if written > SMALL_WRITE_BYTES && large_writes.get().is_some() {
+            world().network.stalls.stall(self.flow.reversed(), large_writes.left());
+        }
         Poll::Ready(Ok(written))
     }
 

@@ -70,6 +70,21 @@ fn flip_value(path: &Path) -> Result<()> {
     value_offsets.into_iter().try_for_each(|at| flip(path, at + "balance=".len(), 3))
 }
 
+/// Makes a running member find a damaged page in its state.
+pub async fn damage_state(member: &Member) -> Result<()> {
+    let client = member.client();
+    client.put(KEY, VALUE).await?;
+    // This stores the value, and empties the page cache.
+    client.maintenance.clone().defragment(pb::DefragmentRequest {}).await?;
+    flip_value(&file(member, "state.redb"))?;
+    let is_found = async || {
+        // The read finds the damage, unless a cache still has the value. The scrub then does.
+        drop(client.get_serializable(KEY).await);
+        Ok(member.log().contains("state.redb is damaged"))
+    };
+    tests::wait::until("the member finds the damage", is_found).await
+}
+
 /// Checks that the member's first successful response has the correct value.
 async fn check_value(member: &Member) -> Result<()> {
     let client = member.client();

@@ -38,7 +38,7 @@ pub async fn problems(ctl: &Ctl) -> Result<(Vec<String>, String)> {
 }
 
 /// Waits until the only problem has all these parts.
-async fn names(ctl: &Ctl, parts: &[&str]) -> Result<()> {
+pub async fn names(ctl: &Ctl, parts: &[&str]) -> Result<()> {
     let wait = Wait::new(&format!("doctor reports only {parts:?}")).at_most(READY_TIMEOUT);
     wait.eventually(async || only_problem(ctl, parts).await).await
 }

@@ -7,6 +7,8 @@ mod top;
 
 use tests::case::Case;
 
+pub use faults::{finds_nothing, names};
+
 pub const CASES: &[Case] = &tests::cases![
     faults::doctor_names_a_dead_or_frozen_member,
     faults::doctor_names_each_fault_once: slow,

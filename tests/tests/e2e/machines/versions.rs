@@ -33,6 +33,11 @@ fn init_data_dirs(members: &[Member], machine: &[u8]) -> Result<()> {
     Ok(())
 }
 
+/// Makes a new cluster start with a state machine that no binary has built in.
+pub fn init_with_twin(members: &[Member]) -> Result<()> {
+    init_data_dirs(members, &twin())
+}
+
 async fn expect_active(cluster: &Cluster, machine: &[u8]) -> Result<()> {
     let wanted = Sha256::digest(machine);
     for at in 0..cluster.members.len() {

@@ -1,6 +1,6 @@
 //! A replaced member while etcd still has a quorum.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use rcgen::ExtendedKeyUsagePurpose;
 use tests::case::{TestContext, Verdict};
 use tests::client::within;
@@ -91,6 +91,29 @@ async fn forward_until_the_majority(ctx: TestContext, release: Release) -> Resul
     ensure!(cluster.client(2).get("split").await?.count == 0, "etcd's late write was applied");
     let printed = doctor_prints(&cluster.members[2], &[], &["m0 is reachable"]).await?;
     ensure!(!printed.contains("take-over"), "{printed}");
+    Ok(Verdict::Passed)
+}
+
+/// etcd keeps its quorum without the member that calls are forwarded to.
+pub async fn streams_leave_a_frozen_etcd_member(ctx: TestContext) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    let mut cluster = etcd(Release::V3_7, 5, &ctx.directory)?.start().await?;
+    let [first, others @ ..] = &mut cluster.members[..] else { unreachable!("five members") };
+    replace_and_forward(first).await?;
+    let start = put(first, "watched", "before").await?;
+    let stream = watch(&first.client(), start).await?;
+    events_until(&stream, start).await?;
+    let log = first.log();
+    let last = log.lines().rfind(|line| line.contains("forwarding clients")).unwrap_or_default();
+    let upstream = others.iter_mut().find(|member| last.contains(&member.address));
+    upstream.context("the log does not name the etcd member")?.pause()?;
+
+    let end = stream.ended().await?;
+    ensure!(end.code() == Code::Unavailable, "a client would not resume the watch: {end}");
+    let next = put(first, "watched", "after").await?;
+    events_until(&watch(&first.client(), start + 1).await?, next).await?;
     Ok(Verdict::Passed)
 }
 

@@ -45,6 +45,7 @@ use self::etcd_3_4::{
 use self::forwarding::{
     certificate_callers_are_not_forwarded, member_forwards_to_etcd_3_6,
     member_forwards_until_the_majority, member_forwards_with_its_client_certificate,
+    streams_leave_a_frozen_etcd_member,
 };
 use self::histories::{
     history_through_all_releases, oldest_etcd_release_builds, promoted_learners_are_voters,
@@ -98,6 +99,7 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::etcd_3_4_is_refused_until_it_is_upgraded: slow,
     takeover::backups_move_from_etcd_3_4_and_back: slow,
     takeover::member_forwards_until_the_majority,
+    takeover::streams_leave_a_frozen_etcd_member: early,
     takeover::member_forwards_to_etcd_3_6: slow,
     takeover::member_forwards_with_its_client_certificate,
     takeover::certificate_callers_are_not_forwarded,

@@ -64,11 +64,11 @@ impl Head {
     }
 }
 
-/// A GOAWAY frame that makes no promise about which streams were processed.
-pub(super) fn goaway(error: Reason, text: &str) -> Bytes {
+/// A GOAWAY frame that promises that no stream above `last_stream` was processed.
+pub(super) fn goaway(last_stream: u32, error: Reason, text: &str) -> Bytes {
     let mut frame = Vec::new();
     Head { length: 8 + text.len(), kind: GOAWAY, flags: 0, stream: 0 }.write(&mut frame);
-    frame.put_u32(STREAM_MASK);
+    frame.put_u32(last_stream);
     frame.put_u32(error.into());
     frame.put_slice(text.as_bytes());
     frame.into()
@@ -88,6 +88,11 @@ pub(super) struct FrameScanner {
 impl FrameScanner {
     pub(super) fn is_at_boundary(&self) -> bool {
         self.have == 0 && self.skip == 0
+    }
+
+    /// How many further bytes certainly belong to the current frame.
+    pub(super) fn rest_of_frame(&self) -> usize {
+        if self.have > 0 { 1 } else { self.skip }
     }
 
     /// Calls `frame` once for each frame, with the error code of an RST_STREAM or a GOAWAY.
@@ -124,7 +129,7 @@ mod tests {
             &b"\x00\x00\x02\x06\x00\x00\x00\x00\x00ab"[..],
             b"\x00\x00\x00\x01\x05\x00\x00\x00\x01",
             b"\x00\x00\x04\x03\x00\x80\x00\x00\x03\x00\x00\x00\x08",
-            &goaway(Reason::ENHANCE_YOUR_CALM, "why"),
+            &goaway(STREAM_MASK, Reason::ENHANCE_YOUR_CALM, "why"),
         ]
         .concat();
         let expected = [

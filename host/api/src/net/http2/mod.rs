@@ -1,13 +1,15 @@
-//! Inspects the frames of a client's HTTP/2 connection, for three things that h2 has no setting for.
+//! Inspects the frames of a client's HTTP/2 connection, for four things that h2 has no setting for.
 //!
 //! - h2 rejects some headers that etcd accepts, so `inbound` rewrites them before h2 reads them.
 //! - h2 acknowledges pings without reporting them, so `pings` limits them here.
 //! - h2 resets a malformed request without reporting it, so this reports the resets that h2 writes.
+//! - h2 cannot tell a client that calls which it has read were not processed, so `go_away` does.
 //!
 //! Invariants: it depends only on the wire format (RFC 9113 and RFC 7541), not on h2's internals. A
 //! connection that does not start with HTTP/2's preface passes unchanged.
 
 mod frames;
+mod go_away;
 mod headers;
 mod hpack;
 mod huffman;
@@ -19,6 +21,7 @@ mod tests;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
@@ -27,7 +30,8 @@ use h2::Reason;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub use self::frames::PREFACE;
-use self::frames::{FrameScanner, Head};
+use self::frames::{FrameScanner, Head, STREAM_MASK};
+pub use self::go_away::GoAway;
 use self::headers::Fault;
 use self::inbound::{Event, Inbound};
 pub use self::pings::Pings;
@@ -49,8 +53,11 @@ pub struct Inspected<T> {
     inbound: Inbound,
     outbound: FrameScanner,
     client: Client,
-    /// Once the connection must end: the unwritten part of its GOAWAY frame.
-    goaway: Option<Bytes>,
+    go_away: Arc<GoAway>,
+    /// The unwritten part of a frame of our own. It goes between two frames of h2.
+    own_frame: Bytes,
+    /// Whether the client has broken the protocol, so that the connection must end.
+    is_ending: bool,
 }
 
 /// What the frames in both directions have shown of the client.
@@ -59,6 +66,8 @@ struct Client {
     pings: Option<Pings>,
     /// The streams that h2 is about to reset, each with the reason.
     faults: Vec<(u32, Fault)>,
+    /// The last stream whose fault was reported before its reset, or 0.
+    reported: u32,
 }
 
 impl Client {
@@ -66,6 +75,12 @@ impl Client {
     fn note_received(&mut self, event: Event) -> bool {
         match event {
             Event::Ping => self.pings.as_mut().is_some_and(|pings| pings.count(Instant::now())),
+            // h2 answers this with a status, and need not reset the stream.
+            Event::Malformed { fault: fault @ Fault::TooLarge(_), stream } => {
+                malformed::report(self.address, &fault);
+                self.reported = stream;
+                false
+            }
             Event::Malformed { stream, fault } => {
                 if self.faults.len() < limits::EXPLAINED_RESETS {
                     self.faults.push((stream, fault));
@@ -83,6 +98,7 @@ impl Client {
         }
         let Some(error) = error.filter(|it| CLIENT_ERRORS.contains(it)) else { return };
         match self.faults.iter().find(|(stream, _)| *stream == head.stream) {
+            None if head.stream != 0 && head.stream == self.reported => {}
             Some((_, fault)) => malformed::report(self.address, fault),
             None => malformed::report(self.address, &format_args!("HTTP/2 {error:?}: {error}")),
         }
@@ -97,9 +113,15 @@ impl<T> Inspected<T> {
             inner,
             inbound: Inbound::default(),
             outbound: FrameScanner::default(),
-            client: Client { address, pings, faults: Vec::new() },
-            goaway: None,
+            client: Client { address, pings, faults: Vec::new(), reported: 0 },
+            go_away: Arc::default(),
+            own_frame: Bytes::new(),
+            is_ending: false,
         }
+    }
+
+    pub(crate) fn go_away(&self) -> Arc<GoAway> {
+        self.go_away.clone()
     }
 
     /// Returns how many of the first bytes h2 can read as they are.
@@ -109,15 +131,16 @@ impl<T> Inspected<T> {
         let goaway = match self.inbound.filter(bytes, notify) {
             // gRPC clients look for this text, and then ping less often.
             Ok(_) if has_too_many_pings => {
-                frames::goaway(Reason::ENHANCE_YOUR_CALM, "too_many_pings")
+                frames::goaway(STREAM_MASK, Reason::ENHANCE_YOUR_CALM, "too_many_pings")
             }
             Ok(unchanged) => return unchanged,
             Err(error) => {
                 malformed::report(self.client.address, &error);
-                frames::goaway(error.code(), &error.to_string())
+                frames::goaway(STREAM_MASK, error.code(), &error.to_string())
             }
         };
-        self.goaway = Some(goaway);
+        self.own_frame = [&self.own_frame[..], &goaway].concat().into();
+        self.is_ending = true;
         0
     }
 
@@ -129,18 +152,32 @@ impl<T> Inspected<T> {
 }
 
 impl<T: AsyncWrite + Unpin> Inspected<T> {
-    /// Sends GOAWAY and shuts down. If an outgoing frame is partly written, it only shuts down.
-    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while let Some(rest) = &mut self.goaway
-            && !rest.is_empty()
-            && self.outbound.is_at_boundary()
-        {
-            match ready!(Pin::new(&mut self.inner).poll_write(cx, rest))? {
-                0 => break,
-                written => rest.advance(written),
+    /// Writes our own frame, unless one of h2's is partly written.
+    fn poll_own_frame(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.own_frame.is_empty() {
+            self.own_frame = self.go_away.take_frame().unwrap_or_default();
+        }
+        while !self.own_frame.is_empty() && self.outbound.is_at_boundary() {
+            match ready!(Pin::new(&mut self.inner).poll_write(cx, &self.own_frame))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.own_frame.advance(written),
             }
         }
-        Pin::new(&mut self.inner).poll_shutdown(cx)
+        Poll::Ready(Ok(()))
+    }
+
+    /// Writes h2's bytes, but stops where our own frame can follow.
+    fn poll_write_until_own_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        if !self.own_frame.is_empty() {
+            bytes = &bytes[..bytes.len().min(self.outbound.rest_of_frame())];
+        }
+        let written = ready!(Pin::new(&mut self.inner).poll_write(cx, bytes))?;
+        self.note_written(&bytes[..written]);
+        Poll::Ready(Ok(written))
     }
 }
 
@@ -152,7 +189,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncRead for Inspected<T> {
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         let before = buffer.filled().len();
-        while this.goaway.is_none() {
+        while !this.is_ending {
             if this.inbound.take_output(buffer) {
                 return Poll::Ready(Ok(()));
             }
@@ -165,7 +202,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncRead for Inspected<T> {
             }
         }
         // Report EOF once GOAWAY is sent.
-        this.poll_end(cx)
+        ready!(this.poll_own_frame(cx))?;
+        Pin::new(&mut this.inner).poll_shutdown(cx)
     }
 }
 
@@ -175,9 +213,8 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Inspected<T> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.inner).poll_write(cx, bytes))?;
-        self.note_written(&bytes[..written]);
-        Poll::Ready(Ok(written))
+        ready!(self.poll_own_frame(cx))?;
+        self.poll_write_until_own_frame(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -185,6 +222,11 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Inspected<T> {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_own_frame(cx))?;
+        if !self.own_frame.is_empty() {
+            let first = slices.iter().find(|slice| !slice.is_empty());
+            return self.poll_write_until_own_frame(cx, first.map_or(&[], |slice| slice));
+        }
         let written = ready!(Pin::new(&mut self.inner).poll_write_vectored(cx, slices))?;
         let mut rest = written;
         for slice in slices {

@@ -142,3 +142,21 @@ fn evicted_entries_cannot_be_referred_to() {
     assert_eq!(values(b"\x7f\x00\x013\xbf").unwrap(), b"32");
     assert_eq!(values(b"\xc0"), Err(BlockError::Compression));
 }
+
+#[tokio::test]
+async fn requested_goaway_goes_between_two_frames_and_excludes_later_calls() {
+    use tokio::io::AsyncWriteExt;
+
+    let (first, second) = (frame(0, 0, 1, b"response"), frame(0, 0, 1, b"more"));
+    let written = [&first[..], &second].concat();
+    let goaway = frames::goaway(0, Reason::NO_ERROR, "why");
+    for cut in 1..=first.len() {
+        let mut connection = Inspected::new(Vec::new(), None, None);
+        connection.write_all(&written[..cut]).await.unwrap();
+        connection.go_away().request("why");
+        connection.go_away().request("another reason");
+        connection.write_all(&written[cut..]).await.unwrap();
+        assert_eq!(connection.inner, [&first[..], &goaway, &second].concat(), "{cut}");
+        assert!(connection.go_away().is_requested());
+    }
+}

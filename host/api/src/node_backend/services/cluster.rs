@@ -44,14 +44,14 @@ impl ClusterBackend for NodeBackend {
 
     async fn peer_status(&self, id: u64) -> PeerStatus {
         match self.shared.node.raft.peer_status(id).await {
-            Ok(Some(status)) => PeerStatus::Reported(Box::new(status)),
+            Ok(Some((status, serving))) => PeerStatus::Reported(Box::new(status), serving),
             Ok(None) => PeerStatus::Unsupported,
             Err(error) => PeerStatus::Unreachable(error.to_string()),
         }
     }
 
-    async fn round_trips(&self, id: u64) -> Option<RoundTrips> {
-        self.shared.node.raft.round_trips(id).await
+    async fn round_trips(&self, id: u64, with_large_probe: bool) -> Option<RoundTrips> {
+        self.shared.node.raft.round_trips(id, with_large_probe).await
     }
 
     async fn archive_base(&self) -> Result<ArchiveBaseResponse, RequestError> {

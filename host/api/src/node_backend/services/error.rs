@@ -13,7 +13,7 @@ impl From<ProposeError> for RequestError {
             ProposeError::TimedOut => Self::Timeout,
             ProposeError::LeaderLost | ProposeError::TermOver => Self::TimeoutLeaderFailed,
             ProposeError::ConnectionLost => Self::TimeoutConnectionLost,
-            ProposeError::DiskStalled(reason) => Self::Unavailable(reason.to_string()),
+            ProposeError::NotFollowing(reason) => Self::Unavailable(reason.to_string()),
             ProposeError::Stopped => Self::Stopped,
             ProposeError::OutOfService(why) => why.into(),
         }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use instar_metrics::{DiskGauges, MachineGauge, MachineStatus, metrics};
 use instar_node::kv_requests;
 use instar_raft::OutOfService;
-use instar_raft::status::WriteRoom;
+use instar_raft::status::{ServiceStatus, Serving, WriteRoom};
 use instar_storage::disk_usage;
-use proto::instar::v1::ModuleUsage;
+use proto::instar::v1::{ModuleUsage, ServingState};
 use proto::{Alarm, AlarmKind};
 
 use crate::admin::{machine_list, module_usage};
@@ -58,11 +58,6 @@ impl MemberBackend for NodeBackend {
         Ok(confirmed?)
     }
 
-    async fn out_of_service(&self) -> RequestError {
-        let why = self.shared.node.status.service.wait_out_of_service().await;
-        RequestError::Unavailable(why.to_string())
-    }
-
     fn alarms(&self) -> Vec<Alarm> {
         let view = self.shared.views.latest();
         let query = kv_requests::list_alarms();
@@ -87,24 +82,23 @@ impl MemberBackend for NodeBackend {
         alarms
     }
 
-    async fn in_service(&self) {
-        self.shared.node.status.service.wait_in_service().await;
+    fn service_status(&self) -> &ServiceStatus {
+        &self.shared.node.status.service
     }
 }
 
 impl StatusBackend for NodeBackend {
     fn status(&self) -> NodeStatus {
         let view = self.shared.views.latest();
-        let lack_of_space = self.lack_of_space();
-        let mut errors = match self.shared.node.status.service.out_of_service() {
-            None | Some(OutOfService::Corrupt) => {
-                self.shared.node.status.disk.stall().iter().map(ToString::to_string).collect()
-            }
-            Some(why) => vec![why.to_string()],
+        let Serving { state, reason, .. } = self.service_status().serving();
+        let error = match state {
+            ServingState::Corrupt => None,
+            ServingState::DiskFull => reason.map(|reason| self.with_space_advice(&reason)),
+            _ => reason.map(|reason| reason.to_string()),
         };
-        errors.extend(lack_of_space.clone());
         NodeStatus {
             raft_status: self.raft_status(),
+            serving: state,
             revision: self.revision(),
             raft_index: self.shared.node.status.indices.committed(),
             raft_applied_index: self.shared.node.status.indices.applied(),
@@ -112,8 +106,8 @@ impl StatusBackend for NodeBackend {
             db_size_in_use_bytes: view.size().in_use_bytes(),
             state_file_bytes: view.size().file_bytes(),
             alarms: self.alarms(),
-            awaited: lack_of_space.or_else(|| self.shared.node.raft.awaited()),
-            errors,
+            awaited: self.shared.node.raft.awaited(),
+            error,
         }
     }
 
@@ -176,15 +170,14 @@ impl MetricsBackend for NodeBackend {
 }
 
 impl NodeBackend {
-    fn lack_of_space(&self) -> Option<String> {
-        let error = self.shared.node.status.lack_of_space()?;
+    fn with_space_advice(&self, error: &str) -> String {
         if !matches!(self.shared.files.parent().map(instar_storage::has_set_aside), Some(Ok(true)))
         {
-            return Some(error);
+            return error.to_owned();
         }
-        Some(format!(
+        format!(
             "{error}. This member's earlier files are in member.set-aside in its data directory: \
              if the other members are healthy, delete it"
-        ))
+        )
     }
 }

@@ -17,11 +17,15 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use parking_lot::Mutex;
 use prost::Message;
 use proto::instar::peer as pb;
+use tonic::metadata::MetadataValue;
 
 use super::connection::Connection;
 use super::{PeerError, Purpose};
 use crate::transport::lazy_replication::{LazyReplication, Paced};
 use crate::types::{self, DecodeError, TypeConfig};
+
+/// The metadata that marks a stream of entries, as opposed to one of heartbeats.
+pub(crate) const CARRIES_ENTRIES: &str = "instar-entries";
 
 type Results = BoxStream<'static, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
@@ -49,7 +53,7 @@ impl<S> Drop for Owner<S> {
 
 impl Connection {
     /// Opens the stream. It ends with an error if the follower stops responding to heartbeats, or
-    /// `retention` resets it.
+    /// if `delivery` or `retention` resets it.
     pub(super) async fn append_stream<S>(&self, input: S) -> Result<Results, PeerError>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -88,7 +92,7 @@ impl Connection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let peers = self.peers.clone();
+        let (peers, state) = (self.peers.clone(), self.state.clone());
         let target = self.target;
         let label = member_label(self.target);
         let to = [label.as_str()];
@@ -103,6 +107,8 @@ impl Connection {
                 // saves a third of the messages. openraft backs off if a stream gets none at all.
                 message.unanswered = request.entries.is_empty() && number > 0;
                 message.unhurried = is_deferrable;
+                let last = request.entries.last().map(|it| it.log_id).or(request.prev_log_id);
+                state.delivery().note_sent(last.map_or(0, |it| it.index));
                 sent_bytes.inc_by(message.encoded_len() as u64);
                 message
             });
@@ -111,8 +117,11 @@ impl Connection {
         let Some(first) = requests.next().await else {
             return Ok(Box::pin(stream::empty()));
         };
-        let requests = stream::once(ready(first)).chain(requests);
-        let mut client = self.client(Purpose::Append).await.inspect_err(|_| failures.inc())?;
+        let mut requests = tonic::Request::new(stream::once(ready(first)).chain(requests));
+        requests.metadata_mut().insert(CARRIES_ENTRIES, MetadataValue::from_static("1"));
+        let client = self.client(Purpose::Append).await;
+        self.state.delivery().note_dial(client.is_err());
+        let mut client = client.inspect_err(|_| failures.inc())?;
         let responses = client.append(requests).await.map_err(PeerError::from);
         let responses = responses.inspect_err(|_| failures.inc())?.into_inner();
         let flushes = self.flushes.clone();
@@ -139,10 +148,7 @@ pub(super) fn append_request(
         previous: request.prev_log_id.as_ref().map(types::log_id_to_pb),
         entries: request.entries.iter().map(types::entry_to_pb).collect(),
         leader_commit: request.leader_commit.as_ref().map(types::log_id_to_pb),
-        unanswered: false,
-        unhurried: false,
-        heartbeat: false,
-        room_bytes: None,
+        ..pb::AppendRequest::default()
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, Stream, StreamExt};
 use instar_config::logging;
+use instar_env::RarePath;
 use instar_metrics::{member_label, metrics};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
@@ -20,6 +21,7 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
 use proto::instar::peer as pb;
 use proto::instar::peer::peer_client::PeerClient;
+use proto::instar::v1::ServingState;
 
 use super::append::{append_request, append_result};
 use super::tunnel::TunnelEnds;
@@ -29,6 +31,7 @@ use crate::log::flush_callbacks::FlushCallbacks;
 use crate::state_machine::{Snapshot, SnapshotData};
 use crate::status::{EvictionReason, FollowerRoom};
 use crate::transport::channel::Channel;
+use crate::transport::delivery::{Delivery, Sample};
 use crate::transport::error::with_timeout;
 use crate::transport::peer_state::{PeerState, SentSnapshot};
 use crate::transport::snapshot as snapshot_stream;
@@ -45,6 +48,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> Connection {
+        // What an earlier term has sent may no longer be in the log.
+        *self.peers.state(target).delivery() = Delivery::default();
         self.connection(target, node, Purpose::Append)
     }
 
@@ -94,7 +99,7 @@ impl Connection {
     pub(super) async fn client(&self, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
         let membership = self.peers.status().members.latest();
         let member = membership.get_node(&self.target).unwrap_or(&self.node);
-        self.peers.client_at(self.target, member, purpose).await
+        Ok(self.peers.channel(self.target, member, purpose).await?.peer_client())
     }
 
     fn vote_request(&self, request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
@@ -154,10 +159,15 @@ impl Connection {
             self.peers.status().exit.set_evicted(reason);
         }
         self.state.note_response(response.as_ref().err());
-        let response =
-            response.inspect_err(|_| metrics().peers.sent_failures.with_label_values(&to).inc())?;
+        let response = response.inspect_err(|_| {
+            metrics().peers.sent_failures.with_label_values(&to).inc();
+            self.state.delivery().reset();
+        })?;
+        let acknowledged = request.prev_log_id.map_or(0, |it| it.index);
         self.state.note_log_busy(response.log_busy);
-        self.note_room(response.room_bytes, request.prev_log_id.map_or(0, |it| it.index));
+        self.state.note_serving(response.serving());
+        self.note_room(response.room_bytes, acknowledged);
+        self.check_delivery(&response, sent, acknowledged);
         if response.needs_tunnel {
             self.peers.offer_tunnel(self.target, &self.tunnel_ends);
         }
@@ -174,6 +184,28 @@ impl Connection {
         status.room.set_reported(FollowerRoom::of_quorum(followers, quorum));
     }
 
+    /// Redials the connection for entries if it makes no progress.
+    fn check_delivery(&self, response: &pb::AppendResponse, sent_at: Instant, acknowledged: u64) {
+        let gets_snapshot =
+            self.state.needs_snapshot() || self.state.snapshot().is_some_and(|it| it.is_in_flight);
+        if gets_snapshot || response.serving() == ServingState::DiskFull {
+            return self.state.delivery().reset();
+        }
+        let sample = Sample {
+            sent_at,
+            round_trip: sent_at.elapsed(),
+            acknowledged,
+            read_bytes: response.append_bytes,
+            is_connected: self.peers.link(self.target).channel(Purpose::Append).is_some(),
+        };
+        if self.state.delivery().observe(sample, self.peers.election_timeout()) {
+            RarePath::EntriesRedialled.reached();
+            let peer = format!("{:x}", self.target);
+            tracing::warn!(peer, "the peer answers heartbeats, but gets no entries; reconnecting");
+            self.state.reset_appends();
+        }
+    }
+
     async fn send_heartbeat(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -181,7 +213,11 @@ impl Connection {
         let mut client = self.client(Purpose::Heartbeat).await?;
         let mut message = append_request(request, self.peers.identity(self.target));
         message.heartbeat = true;
-        message.room_bytes = Some(self.peers.status().room.bytes());
+        let status = self.peers.status();
+        message.room_bytes = Some(status.room.bytes());
+        message.set_serving(status.service.state());
+        message.misses_entries =
+            self.state.is_stuck() && request.leader_commit > request.prev_log_id;
         let traffic = metrics().peers.traffic(self.target);
         traffic.sent_bytes.inc_by(message.encoded_len() as u64);
         let open = |requests| async move { Ok(client.append(requests).await?.into_inner()) };

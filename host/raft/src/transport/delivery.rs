@@ -1,0 +1,155 @@
+//! Judges whether a leader's entries reach one follower. The caller supplies the time; nothing here
+//! waits.
+//!
+//! Heartbeats have a connection of their own, so their responses show only that the follower is alive.
+//! Each response therefore reports how many bytes of entries the follower has read. If that number
+//! stays the same while entries are unacknowledged, the connection is dialled again.
+//!
+//! Invariants:
+//! - Any byte that arrives is progress, so a slow link is never redialled.
+//! - Time counts only while the follower responds and has nothing to do, and while this member runs.
+//! - Only an acknowledged entry shows that a new connection works. A link with a wrong MTU delivers the
+//!   first bytes of each.
+
+use std::time::{Duration, Instant};
+
+use crate::limits;
+
+/// What one heartbeat has shown.
+#[derive(Debug, Clone, Copy)]
+pub struct Sample {
+    pub sent_at: Instant,
+    pub round_trip: Duration,
+    /// The last entry that the follower has acknowledged.
+    pub acknowledged: u64,
+    /// `None` if the follower is busy, or runs a release that does not count.
+    pub read_bytes: Option<u64>,
+    pub is_connected: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct Delivery {
+    /// The last entry that the follower has been sent or asked about.
+    sent: u64,
+    last_sample: Option<Sample>,
+    /// For how long the current connection has made no progress.
+    waited: Duration,
+    /// The redials since the last acknowledgement.
+    redials: u32,
+    /// A dial that is only slow proves nothing, because a lookup may take half a minute.
+    has_dial_failed: bool,
+}
+
+impl Delivery {
+    pub fn note_sent(&mut self, index: u64) {
+        self.sent = self.sent.max(index);
+    }
+
+    pub fn note_dial(&mut self, has_failed: bool) {
+        self.has_dial_failed = has_failed;
+    }
+
+    /// Starts again, when something other than the connection explains a lack of progress.
+    pub fn reset(&mut self) {
+        *self = Self { sent: self.sent, ..Self::default() };
+    }
+
+    /// Whether a new connection has not helped either.
+    pub fn is_stuck(&self) -> bool {
+        self.redials > 1
+    }
+
+    /// Returns whether the connection must be dialled again.
+    pub fn observe(&mut self, sample: Sample, election_timeout: Duration) -> bool {
+        let Some(last) = self.last_sample.replace(sample) else { return false };
+        if sample.acknowledged >= self.sent || sample.acknowledged > last.acknowledged {
+            (self.waited, self.redials) = (Duration::ZERO, 0);
+            return false;
+        }
+        if sample.read_bytes.is_none() || sample.read_bytes != last.read_bytes {
+            self.waited = Duration::ZERO;
+        } else if sample.is_connected || self.has_dial_failed {
+            // A longer gap between heartbeats means that this member was busy or suspended.
+            self.waited += sample.sent_at.duration_since(last.sent_at).min(election_timeout / 2);
+        }
+        // A lost packet holds up the later ones for a round trip or two.
+        let timeout = (election_timeout + sample.round_trip) * 2;
+        if self.waited < timeout * (1 << self.redials.min(limits::REDIAL_DOUBLINGS)) {
+            return false;
+        }
+        (self.waited, self.redials) = (Duration::ZERO, self.redials.saturating_add(1));
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BEAT: Duration = Duration::from_millis(100);
+    const T: Duration = Duration::from_secs(1);
+
+    /// Runs 30 s of heartbeats after entry 100 was sent. Returns the heartbeats that cause a redial.
+    fn redials(delivery: &mut Delivery, edit: impl Fn(u32, &mut Sample)) -> Vec<u32> {
+        let start = Instant::now();
+        delivery.note_sent(100);
+        let causes_redial = |number: &u32| {
+            let mut sample = Sample {
+                sent_at: start + BEAT * *number,
+                round_trip: Duration::ZERO,
+                acknowledged: 1,
+                read_bytes: Some(0),
+                is_connected: true,
+            };
+            edit(*number, &mut sample);
+            delivery.observe(sample, T)
+        };
+        (0..=300).filter(causes_redial).collect()
+    }
+
+    #[test]
+    fn lost_connection_is_redialled_and_an_acknowledgement_ends_that() {
+        let mut delivery = Delivery::default();
+        let recovers =
+            |number, it: &mut Sample| it.acknowledged = if number > 21 { 100 } else { 1 };
+        assert_eq!(redials(&mut delivery, recovers), [20]);
+        assert!(!delivery.is_stuck());
+    }
+
+    #[test]
+    fn first_bytes_of_each_connection_do_not_hide_a_wrong_mtu() {
+        let mut delivery = Delivery::default();
+        let begins = |number, it: &mut Sample| it.read_bytes = Some((number > 20).into());
+        assert_eq!(redials(&mut delivery, begins), [20, 61, 141, 221]);
+        assert!(delivery.is_stuck());
+        delivery.reset();
+        assert!(!delivery.is_stuck());
+    }
+
+    #[test]
+    fn nothing_else_causes_a_redial() {
+        let harmless: [(&str, fn(u32, &mut Sample)); 6] = [
+            ("idle", |_, it| it.acknowledged = 100),
+            ("a slow link", |number, it| it.read_bytes = Some((number / 19).into())),
+            ("a slow disk, or an earlier release", |_, it| it.read_bytes = None),
+            ("a slow lookup", |_, it| it.is_connected = false),
+            ("a long queue", |number, it| {
+                (it.round_trip, it.read_bytes) = (T * 2, Some((number / 59).into()));
+            }),
+            ("a suspended leader", |number, it| {
+                it.sent_at += T * 10 * (number / 10);
+                it.read_bytes = Some(((number + 5) / 10).into());
+            }),
+        ];
+        for (name, edit) in harmless {
+            assert_eq!(redials(&mut Delivery::default(), edit), [0; 0], "{name}");
+        }
+    }
+
+    #[test]
+    fn failed_dial_counts_as_a_lack_of_progress() {
+        let mut delivery = Delivery::default();
+        delivery.note_dial(true);
+        assert_eq!(redials(&mut delivery, |_, it| it.is_connected = false)[..2], [20, 60]);
+    }
+}
