@@ -46,7 +46,7 @@ impl Inputs {
         let is_below = |prefixes: &[&str]| prefixes.iter().any(|it| path.starts_with(it));
         let is_top_page = path.ends_with(".md") && !path.contains('/');
         let is_test = path.contains("/tests/") || path.ends_with("/tests.rs");
-        if is_below(&["docs/library/", "docs/differences.md"]) {
+        if is_below(&["docs/library/", "docs/differences.md", "docs/instarctl.md"]) {
             Self::Reference
         } else if is_below(&["docs/", ".ci/"]) || is_top_page || REPORTING.contains(&path) {
             Self::All

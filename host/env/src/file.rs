@@ -20,15 +20,15 @@ pub trait SimulatedFile: Send + Sync + std::fmt::Debug {
 pub struct Space {
     pub total_bytes: u64,
     pub free_bytes: u64,
-    /// Further free space, which only root may use.
+    /// Further free space, which only root may use. 0 if this process is root's.
     pub root_bytes: u64,
 }
 
 /// The disk space that one file occupies.
 pub trait Allocation: Send + Sync + std::fmt::Debug {
     fn bytes(&self) -> io::Result<u64>;
-    /// Allocates or truncates a file whose content does not matter.
-    fn resize(&self, bytes: u64) -> io::Result<()>;
+    /// Gives space to the holes in a range, and extends the file if it is shorter. No content changes.
+    fn allocate(&self, range: Range<u64>) -> io::Result<()>;
     /// Returns a range to the file system. It reads as zeros afterwards.
     fn punch_hole(&self, range: Range<u64>) -> io::Result<()>;
 }

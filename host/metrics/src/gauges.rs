@@ -54,6 +54,8 @@ pub struct DiskGauges {
     pub reserve_bytes: u64,
     pub room_bytes: i64,
     pub refuses_writes: bool,
+    /// Whether the file system gives the reserve's files no space.
+    pub lacks_reserve: bool,
     pub used_bytes: Vec<(&'static str, u64)>,
 }
 
@@ -114,6 +116,7 @@ pub(super) struct SampledGauges {
     state_file: IntGauge,
     disk_free: IntGauge,
     disk_reserve: IntGauge,
+    disk_lacks_reserve: IntGauge,
     disk_room: IntGauge,
     disk_full: IntGauge,
     disk_used: IntGaugeVec,
@@ -153,6 +156,7 @@ impl SampledGauges {
             state_file: to.gauge("instar_state_file_bytes", "Disk space that the state file occupies."),
             disk_free: to.gauge("instar_disk_free_bytes", "Free bytes on the disk of the data directory, or on the disk of the log if that has fewer; -1 if unknown."),
             disk_reserve: to.gauge("instar_disk_reserve_bytes", "Disk space that is kept for deletes, compactions and restarts; 0 if the size of the disk is unknown."),
+            disk_lacks_reserve: to.gauge("instar_disk_lacks_reserve", "1 if the file system gives the reserve's files no space, so that other programs can take the reserve."),
             disk_room: to.gauge("instar_disk_room_bytes", "Disk space for new data: what is free or reusable, minus the reserve. Negative while the reserve is in use."),
             disk_full: to.gauge("instar_disk_refuses_writes", "1 while writes that add data are refused, because the leader or a quorum has no disk space."),
             disk_used: to.gauges("instar_disk_used_bytes", "Disk space in use, by what holds it.", &["holder"]),
@@ -196,6 +200,7 @@ impl SampledGauges {
         self.size_in_use.set(number(sample.db_size_in_use_bytes));
         self.state_file.set(number(sample.state_file_bytes));
         self.disk_free.set(sample.disk.free_bytes.map_or(-1, number));
+        self.disk_lacks_reserve.set(sample.disk.lacks_reserve.into());
         self.disk_reserve.set(number(sample.disk.reserve_bytes));
         self.disk_room.set(sample.disk.room_bytes);
         self.disk_full.set(sample.disk.refuses_writes.into());

@@ -2,7 +2,8 @@
 //!
 //! New writes reuse the pages that compaction frees. A defragmentation is worth its copy only for
 //! space that stays unused: after the data has shrunk, or where live values keep mostly empty
-//! blocks. It frees at least half as much as it copies, which bounds the extra writes.
+//! blocks. It frees at least half as much as it copies, which bounds the extra writes. On a disk
+//! that other programs are about to fill, the file keeps its space.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ pub async fn run(node: Arc<Node>, views: Views) {
         tick::sleep(SAMPLE_INTERVAL).await;
         let sample = Sample::of(&views.latest());
         let is_busy = node.status.service.out_of_service().is_some()
+            || node.status.budget.keeps_space()
             || node.defragmenting.try_lock().is_err();
         if is_busy {
             policy.needed_bytes.clear();

@@ -18,6 +18,7 @@ use super::membership::{MemberRecord, MembershipChange};
 use super::placement::probe;
 use super::read::leader_client::LeaderClient;
 use super::reconfigure::changer::{Attempt, ChangeError, MembershipChanger};
+use super::reconfigure::wire::{attempt_from_pb, change_to_pb};
 use super::repair::{self, RepairError};
 use super::state_machine::Raft;
 use super::status::{EvictionReason, MemberStatus};
@@ -275,8 +276,8 @@ impl Consensus {
         match self.status.leader.id() {
             _ if self.raft.is_leader() => Ok(self.membership.change(change).await),
             Some(leader_id) if leader_id != self.own_id => {
-                match self.peers.change_membership(leader_id, change).await {
-                    Ok(attempt) => Ok(attempt),
+                match self.peers.change_membership(leader_id, change_to_pb(change)).await {
+                    Ok(response) => Ok(attempt_from_pb(response)),
                     Err(error) if error.was_never_sent() => Ok(Attempt::NotNow),
                     Err(error) => {
                         tracing::warn!(%error, "cannot forward a membership change to the leader");

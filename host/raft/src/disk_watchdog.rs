@@ -45,13 +45,20 @@ fn run<R: Send + 'static>(handles: &Weak<RaftHandles<R>>, status: &MemberStatus)
 
 fn measure_space<R>(handles: &Weak<RaftHandles<R>>, status: &MemberStatus) {
     let mut timer = ShortageTimer::new(Instant::now());
-    let mut was_failing = false;
+    let (mut was_failing, mut held_reserve) = (false, true);
     while handles.strong_count() > 0 && status.budget.is_running() {
         let error = status.budget.maintain().err();
         if !was_failing && let Some(error) = &error {
             tracing::warn!(%error, "cannot measure or reserve disk space; another program may take all of it");
         }
         was_failing = error.is_some();
+        if held_reserve && !status.budget.holds_reserve() {
+            held_reserve = false;
+            tracing::warn!(
+                "the file system gives the reserve's files no space, so other programs can fill the disk and stop \
+                 deletes too; give the member a volume of its own, or a ZFS dataset with a reservation"
+            );
+        }
         if timer.tick(&status.room, Instant::now()) {
             match status.room.shortage() {
                 Some(shortage) => tracing::warn!("{shortage}"),

@@ -9,6 +9,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures_util::future::join_all;
+use proto::instar::v1::ServingState;
+
 use super::awaited::{Absent, Awaited};
 use super::eviction::survey;
 use super::status::EvictionReason;
@@ -69,6 +72,11 @@ pub async fn watch_quorum(peers: Arc<Peers>, can_rejoin: bool) {
                 return status.exit.set_evicted(EvictionReason::NeverJoined);
             }
         }
+        let has_waited =
+            unreached_since.elapsed() >= peers.election_timeout() * TIMEOUTS_FOR_LEADER;
+        status
+            .service
+            .set_unreached(has_waited && others_serve(&peers, membership.membership()).await);
         match verdict {
             Verdict::HasQuorum => {
                 misses = 0;
@@ -86,6 +94,20 @@ pub async fn watch_quorum(peers: Arc<Peers>, can_rejoin: bool) {
             Verdict::Foreign(reason) => return status.exit.fail(reason),
         }
     }
+}
+
+/// Whether a quorum of the other voters reports that it serves.
+async fn others_serve(peers: &Peers, membership: &Membership) -> bool {
+    let serves = async |id| {
+        let described = tokio::time::timeout(
+            peers.timeout_for(id, peers.election_timeout()),
+            peers.describe(id),
+        );
+        matches!(described.await, Ok(Ok(Some(peer))) if peer.serving() == ServingState::Serving)
+    };
+    let answers =
+        join_all(membership.voter_ids().filter(|id| *id != peers.own_id()).map(serves)).await;
+    2 * answers.into_iter().filter(|serves| *serves).count() > membership.voter_ids().count()
 }
 
 fn unreached(peer_urls: &[String]) -> Awaited {

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use instar_env::{Bug, RarePath, tick, tunable};
 use instar_storage::Views;
-use instar_storage::budget::DataFile;
+use instar_storage::budget::{DataFile, Level};
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::config::RaftOptions;
@@ -164,13 +164,16 @@ impl Retention {
     }
 
     fn is_disk_low(&self) -> bool {
-        self.peers.status().budget.is_low(DataFile::Log)
+        self.peers.status().budget.level(DataFile::Log) >= Level::Low
     }
 
     /// The disk's room for the log, or so many of the budget's margins if that is more.
     fn room_bytes(&self, margins: u64) -> u64 {
         let budget = &self.peers.status().budget;
-        budget.room_for(DataFile::Log).max(margins * budget.margin_bytes())
+        budget
+            .room_for(DataFile::Log)
+            .min(budget.allowance_bytes())
+            .max(margins * budget.margin_bytes())
     }
 
     /// The index to purge for a follower that has stopped for lack of disk space, if a snapshot is smaller

@@ -9,7 +9,7 @@
 //! DATA_DIR/member/state.new    a state being built from a restore; removed at each start
 //! DATA_DIR/member/state.defragmented  the target of a defragmentation; removed at each start
 //! DATA_DIR/member/snapshot/    snapshots in transit; emptied at each start
-//! DATA_DIR/member/reserve      disk space for deletes and restarts on a full disk; has no content
+//! DATA_DIR/member/reserve.d/   disk space for deletes and restarts on a full disk; has no content
 //! DATA_DIR/member/machine/     cache of compiled components
 //! DATA_DIR/member/first-machine   the cluster's initial state machine
 //! DATA_DIR/member/wal/         a file that keeps etcd from starting here
@@ -367,8 +367,8 @@ impl DataDir {
     }
 
     /// A budget for the log and the state. Call it after `claim_log`.
-    pub fn new_budget(&self) -> Result<DiskBudget, DataDirError> {
-        DiskBudget::open(&self.member, &self.member.join(LOG))
+    pub fn new_budget(&self, quota_bytes: Option<u64>) -> Result<DiskBudget, DataDirError> {
+        DiskBudget::open(&self.member, quota_bytes)
             .map_err(|error| DataDirError::Io { path: self.member.clone(), error })
     }
 

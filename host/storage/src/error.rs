@@ -18,6 +18,15 @@ impl From<NoSpace> for std::io::Error {
     }
 }
 
+/// Why work that holds an old view must end.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum MustEnd {
+    #[error(transparent)]
+    NoSpace(#[from] NoSpace),
+    #[error("the member's files have reached three times --quota-backend-bytes plus 100 MiB")]
+    AtBound,
+}
+
 /// A storage failure. These are never returned to clients: the member repairs `Damaged`, and stops
 /// on the others.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

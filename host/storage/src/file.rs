@@ -14,6 +14,7 @@ use redb::backends::{FileBackend, InMemoryBackend};
 use rustix::fs::{Advice, OFlags};
 
 use crate::StorageError;
+use crate::budget::avoid_copy_on_write;
 use crate::private::FILE_MODE;
 
 /// Opens or creates a file as a redb backend. Tests substitute a simulated disk.
@@ -25,7 +26,11 @@ pub fn files() -> FileOpener {
         if let Some(simulator) = simulator::current() {
             return Ok(Box::new(Simulated(simulator.open(path)?)));
         }
-        let backend = FileBackend::new(open(path)?).map_err(io::Error::other)?;
+        let file = open(path)?;
+        if let Err(error) = avoid_copy_on_write(&file, path) {
+            tracing::warn!(%error, path = %path.display(), "cannot disable copy-on-write, so overwriting needs free space");
+        }
+        let backend = FileBackend::new(file).map_err(io::Error::other)?;
         Ok(Box::new(backend) as Box<dyn StorageBackend>)
     })
 }

@@ -50,7 +50,7 @@ pub use budget::{DiskBudget, free_bytes};
 pub use component_digest::component_digest;
 pub use data_dir::{DataDir, DataDirError, Identity, REPLACE_MEMBER};
 pub use disk_usage::disk_usage;
-pub use error::{NoSpace, StorageError};
+pub use error::{MustEnd, NoSpace, StorageError};
 pub use etcd_fence::is_placeholder;
 pub use file::{FileOpener, files, in_memory, unsynced_files};
 pub use log::{Log, LogBatch, LogReader, LogState};

@@ -18,6 +18,9 @@ pub const DISK_MARGIN_DIVISOR: u64 = 16;
 pub const DISK_RESERVE_MARGINS: u64 = 4;
 /// Below this room in those units, the disk is measured more often.
 pub const DISK_TIGHT_MARGINS: u64 = 16;
+/// The manual's rule for the size of a volume: so many times the quota, plus the base.
+pub const DISK_QUOTAS: u64 = 3;
+pub const DISK_BASE_BYTES: u64 = 100 << 20;
 /// What an archive in a directory leaves to others on its volume, or a quarter of a small volume.
 pub const DISK_SHARED_BYTES: u64 = 256 << 20;
 /// The writes of the state that stay in memory while the disk is full, so that the member can apply

@@ -16,7 +16,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
-use crate::budget::RESERVE;
+use crate::budget::{RESERVE, delete_reserve};
 use crate::data_dir::{LOG, MEMBER, copy_file, ignore_not_found};
 use crate::file::{if_found, names_in, sync_directory};
 use crate::{DataDirError, create_private};
@@ -74,9 +74,9 @@ pub(crate) fn delete_reserves(member: &Path) -> io::Result<()> {
     if let Some(log) = linked_log(member)?
         && other_owner(member, &log)?.is_none()
     {
-        ignore_not_found(fs::remove_file(log.with_extension(RESERVE)))?;
+        delete_reserve(&log.with_extension(RESERVE))?;
     }
-    ignore_not_found(fs::remove_file(member.join(RESERVE)))
+    delete_reserve(&member.join(RESERVE))
 }
 
 /// Whether `wal_dir` has a log that a member in `data_dir` once used.
@@ -147,7 +147,7 @@ fn record_owner(member: &Path, log: &Path) -> io::Result<()> {
 
 fn remove(log: &Path) -> io::Result<()> {
     ignore_not_found(fs::remove_file(log))?;
-    ignore_not_found(fs::remove_file(log.with_extension(RESERVE)))?;
+    delete_reserve(&log.with_extension(RESERVE))?;
     ignore_not_found(fs::remove_file(log.with_extension(OWNER)))
 }
 

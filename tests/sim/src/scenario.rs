@@ -81,8 +81,8 @@ pub async fn run() -> Result<Duration> {
     let watchers = finished(watchers).await?;
     // A write that was in flight may have arrived meanwhile.
     recording::read_back(actor).await?;
-    let (timeline, compacted) =
-        (actor.shared.recording.timeline(), actor.shared.recording.compacted.get());
+    let recording = &actor.shared.recording;
+    let (timeline, compacted) = (recording.timeline(), recording.compacted.get());
     recording::check(operations, timeline.clone())?;
     watchers.iter().try_for_each(|it| watches::check(it, &timeline, (compacted, end)))?;
     if let Some(fault) = plan.lasting_fault {
@@ -93,7 +93,6 @@ pub async fn run() -> Result<Duration> {
     }
     check_idle_cluster(actor, &mut deployment).await?;
     logins.iter().for_each(JoinHandle::abort);
-
     restore(actor, backup, end, &timeline).await?;
     Ok(recovered - healed)
 }

@@ -44,7 +44,7 @@ const SUITES: [(&str, &[&str]); 8] = [
 /// The end-to-end cases that run the commands on the pages.
 const PAGE_CASES: [&str; 1] = ["tutorial::"];
 /// Those that read the pages of `Inputs::Reference`.
-const REFERENCE_CASES: [&str; 2] = ["library::", "starts::"];
+const REFERENCE_CASES: [&str; 3] = ["library::", "progress::commands_", "starts::"];
 
 pub struct Step {
     pub name: String,
@@ -324,7 +324,7 @@ mod tests {
     /// Otherwise a change to a page could break a test whose result is kept.
     #[test]
     fn only_known_files_name_the_path_of_a_page() {
-        const READERS: [&str; 10] = [
+        const READERS: [&str; 11] = [
             "ctl/src/programs/tests.rs",
             "host/api/src/tests/resources.rs",
             "host/config/src/settings/tests/flags_page.rs",
@@ -332,6 +332,7 @@ mod tests {
             "tests/src/tidy",
             "tests/tests/e2e/kubernetes/recipes.rs",
             "tests/tests/e2e/library.rs",
+            "tests/tests/e2e/progress/commands.rs",
             "tests/tests/e2e/starts.rs",
             "tests/tests/e2e/tutorial",
             "xtask/",

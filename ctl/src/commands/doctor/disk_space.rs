@@ -51,6 +51,13 @@ pub fn of_member(address: &str, metrics: &str, db_size: i64) -> Option<Finding> 
             text,
             "free up space, or delete keys and compact: the member then recovers by itself",
         )
+    } else if value("instar_disk_lacks_reserve") == Some(1) {
+        Finding::Problem(
+            format!(
+                "{text}; its file system does not hold the reserve, so other programs can take it"
+            ),
+            "give the member a volume of its own, or a ZFS dataset with a reservation",
+        )
     } else if room.unsigned_abs() < used("state") + reserve {
         Finding::Problem(
             text,
@@ -82,6 +89,11 @@ mod tests {
         );
         let Some(Finding::Problem(text, _)) = with_room(-10) else { panic!("the disk is full") };
         assert!(text.ends_with("10 B into its reserve of 16 B; it uses 300 B for member.set-aside, 100 B for the state"), "{text}");
+        let sparse = "instar_disk_free_bytes 9\ninstar_disk_reserve_bytes 1\ninstar_disk_room_bytes 8\n\
+                      instar_disk_lacks_reserve 1\n";
+        assert!(
+            matches!(of_member("a", sparse, 0), Some(Finding::Problem(text, _)) if text.contains("does not hold"))
+        );
         assert!(of_member("a", "instar_disk_free_bytes -1\n", 0).is_none());
         assert!(matches!(
             of_member("a", "instar_disk_free_bytes 9\n", 0),

@@ -41,7 +41,9 @@ pub(crate) async fn health<C: KvBackend + StatusBackend>(
     {
         shortage
     } else if !serializable && status.raft_status.leader == 0 {
-        "RAFT NO LEADER".to_owned()
+        // A member that cannot follow its leader reports none, and knows the real reason.
+        let fault = status.error.filter(|_| !status.serving.stores_entries());
+        fault.unwrap_or_else(|| "RAFT NO LEADER".to_owned())
     } else {
         match read(service, serializable).await {
             Ok(()) => status.error.filter(|_| !is_excluded).unwrap_or_default(),

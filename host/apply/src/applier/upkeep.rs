@@ -169,6 +169,9 @@ impl Applier {
             Ok(None) => {}
             Err(error) => self.raft.status.exit.storage_failed(&error),
         }
+        if let Err(error) = self.state.find_free_pages() {
+            self.raft.status.exit.storage_failed(&error);
+        }
         if self.unpersisted.since.is_none() && self.state.has_pages_to_free() {
             self.unpersisted.add(0);
         }

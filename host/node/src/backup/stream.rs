@@ -72,7 +72,7 @@ impl Write for Queue {
             if let Err(error) = self.view.check_pinned() {
                 let reason = format!(
                     "the backup keeps overwritten data on disk, and {error}; read it faster, or from a \
-                     member with more free space"
+                     member with more space"
                 );
                 return Err(io::Error::new(ErrorKind::StorageFull, reason));
             }

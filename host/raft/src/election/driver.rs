@@ -30,6 +30,7 @@ use crate::reconfigure::changer::MembershipChanger;
 use crate::state_machine::Raft;
 use crate::status::MemberStatus;
 use crate::transport::client::{PeerError, Peers};
+use crate::transport::peer_state::PeerState;
 use crate::types::{TypeConfig, Vote, priority};
 
 /// An ID that no member has.
@@ -362,9 +363,9 @@ impl Elections {
     /// Lets another member lead if this one's entries do not reach a quorum. A transfer cannot do that,
     /// because its target must first get those entries.
     async fn check_commits(&self, own: Vote, changer: &MembershipChanger) -> Result<(), Stopped> {
-        let unreached = self.unreached_voters();
+        let unreached = self.voters_that(|peer| peer.is_stuck());
         if unreached.is_empty() || changer.can_commit() {
-            self.status.service.set_cannot_commit(None);
+            self.status.service.set_cannot_commit(self.wait_for_space(changer));
             return Ok(());
         }
         let reason = format!(
@@ -382,16 +383,32 @@ impl Elections {
         Ok(())
     }
 
-    /// The names of the voters that respond, and that this leader's entries do not reach.
-    fn unreached_voters(&self) -> Vec<String> {
+    /// The reason, if entries wait for followers whose disks are full. Another leader would need those too.
+    fn wait_for_space(&self, changer: &MembershipChanger) -> Option<Arc<str>> {
+        let full = self
+            .voters_that(|peer| peer.is_reachable() && peer.serving() == ServingState::DiskFull);
+        let has_uncommitted =
+            || self.log.last_log_id().is_some_and(|it| it.index > self.status.indices.committed());
+        (!full.is_empty() && has_uncommitted() && !changer.can_commit()).then(|| {
+            let full = full.join(", ");
+            format!(
+                "this leader cannot commit, not even a delete: its quorum needs {full}, whose disk is full; \
+                 free space there, or start the members that are down"
+            )
+            .into()
+        })
+    }
+
+    /// The names of the other voters that meet a condition.
+    fn voters_that(&self, condition: impl Fn(&PeerState) -> bool) -> Vec<String> {
         let membership = self.status.members.latest();
-        let is_unreached =
-            |id: &u64| *id != self.peers.own_id() && self.peers.state(*id).is_stuck();
+        let is_selected =
+            |id: &u64| *id != self.peers.own_id() && condition(&self.peers.state(*id));
         let name = |id: u64| match membership.get_node(&id).map(|it| &it.attributes().name) {
             Some(name) if !name.is_empty() => name.clone(),
             _ => format!("{id:x}"),
         };
-        membership.voter_ids().filter(is_unreached).map(name).collect()
+        membership.voter_ids().filter(is_selected).map(name).collect()
     }
 
     /// This member cannot store a vote, so the others must form a quorum without it.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures_util::{Stream, TryStreamExt};
 use instar_env::RarePath;
 use instar_storage::NoSpace;
+use instar_storage::budget::{COPIES_PER_WRITE, Work};
 use prost::Message;
 use proto::instar::peer as pb;
 use proto::instar::v1::ServingState;
@@ -95,10 +96,10 @@ fn check(arrival: &Arrival, log: &LogStore, status: &MemberStatus) -> Result<(),
         return Ok(());
     }
     let bytes = message.encoded_len() as u64;
-    // A cluster without room only frees space, and may need this member for that.
-    let is_full = status.room.bytes() == 0;
-    if is_full && bytes <= limits::DISK_SMALL_WRITE_BYTES {
-        return Ok(());
+    let budget = &status.budget;
+    if budget.is_tight() {
+        // Entries that put nothing are not charged between two measurements.
+        budget.measure();
     }
     let is_committed =
         message.leader_commit.as_ref().is_some_and(|it| it.index > previous_index(message));
@@ -109,6 +110,15 @@ fn check(arrival: &Arrival, log: &LogStore, status: &MemberStatus) -> Result<(),
     }
     // Entries usually arrive before they commit. The quorum needs this member only if they are still
     // uncommitted when the leader sends them again after a refusal.
-    let is_awaited = is_full && !is_committed && arrival.is_resent;
-    status.budget.check_entries(bytes + unapplied, is_awaited)
+    let is_awaited = !is_committed && arrival.is_resent;
+    let (work, needed_bytes) = match status.room.bytes() {
+        // A cluster without room only frees space, and may need this member for that.
+        0 if bytes <= limits::DISK_SMALL_WRITE_BYTES => (Work::Recover, bytes),
+        0 if is_awaited => (Work::FreeSpace, COPIES_PER_WRITE * (bytes + unapplied)),
+        _ => (Work::Follow, COPIES_PER_WRITE * (bytes + unapplied)),
+    };
+    // The operator should restore the reserve too.
+    budget
+        .check(work, needed_bytes)
+        .or_else(|_| budget.check(Work::AddData, needed_bytes + budget.margin_bytes()))
 }

@@ -4,5 +4,6 @@
 //! [`retry_queue`] holds them while there is no leader.
 
 pub(crate) mod batcher;
+mod log_space;
 pub(crate) mod proposer;
 pub(crate) mod retry_queue;

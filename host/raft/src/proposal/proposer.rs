@@ -18,6 +18,7 @@ use openraft::raft::{WriteOption, WriteResult};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::batcher::{Batcher, InFlightBatch};
+use super::log_space::{LogClaim, LogSpace};
 use super::retry_queue::RetryQueue;
 use crate::clock::{ReplicatedClock, wall_time_ms};
 use crate::error::ProposeError;
@@ -62,6 +63,7 @@ pub struct Proposer<R> {
     /// Proposing pauses after this long without contact with the leader (on the leader, with a
     /// quorum).
     leader_timeout: Duration,
+    log_space: LogSpace,
 }
 
 impl<R: Send + 'static> Proposer<R> {
@@ -73,7 +75,8 @@ impl<R: Send + 'static> Proposer<R> {
     ) -> Self {
         let status = peers.status().clone();
         let leader_timeout = peers.election_timeout() * 2;
-        Self { raft, peers, status, clock, handles, leader_timeout }
+        let log_space = LogSpace::new(status.budget.clone());
+        Self { raft, peers, status, clock, handles, leader_timeout, log_space }
     }
 
     /// Runs until every sender of proposals is gone. A request on `drains` completes once no
@@ -149,8 +152,9 @@ impl<R: Send + 'static> Proposer<R> {
             return batch;
         };
         if leader_id == self.peers.own_id() && self.raft.is_leader() {
-            self.propose(batch, in_flight, failures).await;
-            return Vec::new();
+            let (fitting, waiting) = self.log_space.split(batch);
+            self.propose(fitting, in_flight, failures).await;
+            return waiting;
         }
         if leader_id == self.peers.own_id() {
             return batch;
@@ -205,7 +209,8 @@ impl<R: Send + 'static> Proposer<R> {
                 // openraft has stopped. `status_updater` reports the reason.
                 return;
             };
-            tokio::spawn(report_failures(rest, results, failures.clone(), in_flight.clone()));
+            let held = (in_flight.clone(), self.log_space.claim(&rest));
+            tokio::spawn(report_failures(rest, results, failures.clone(), held));
             rest = remainder;
         }
     }
@@ -248,7 +253,7 @@ async fn report_failures(
     proposals: Vec<Proposal>,
     mut results: BoxStream<'static, Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>>,
     failures: mpsc::UnboundedSender<Failure>,
-    _in_flight: Arc<InFlightBatch>,
+    _held: (Arc<InFlightBatch>, LogClaim),
 ) {
     for proposal in proposals {
         // The results end when openraft stops. The waiters are notified separately.

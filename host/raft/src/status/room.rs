@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::time::{Duration, Instant};
 
 use instar_storage::DiskBudget;
-use instar_storage::budget::{COPIES_PER_WRITE, UNLIMITED_BYTES};
+use instar_storage::budget::{COPIES_PER_WRITE, UNLIMITED_BYTES, Work};
 
 use super::leader::LeaderStatus;
 use super::members::MembershipStatus;
@@ -52,7 +52,7 @@ impl ReportedRoom {
     }
 }
 
-/// What the leader knows of a follower that responds. A quorum is made of the greatest.
+/// What the leader knows of a follower that responds. The followers that sort last complete its quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FollowerRoom {
     /// False while it needs a snapshot. That may not fit, and the writes would then need another follower.
@@ -177,7 +177,7 @@ impl WriteRoom {
         const REFUSED: &str = "writes that add data are refused until space is freed, or keys are \
                                deleted and compacted";
         let own = if self.is_own_full.load(Relaxed) {
-            self.budget.check_room(self.budget.margin_bytes()).err()
+            self.budget.check(Work::AddData, self.budget.margin_bytes()).err()
         } else {
             None
         };

@@ -153,7 +153,7 @@ impl ServiceStatus {
     pub(super) fn set_leading(&self, is_leader: bool) {
         self.update(|it| match (&it.role, is_leader) {
             (Role::Leader { .. }, false) => it.role = Role::Leaderless,
-            (Role::Leaderless | Role::Follower(_), true) => {
+            (Role::Leaderless | Role::Unreached | Role::Follower(_), true) => {
                 it.role = Role::Leader { cannot_commit: None };
             }
             _ => {}
@@ -173,6 +173,15 @@ impl ServiceStatus {
         self.update(|it| {
             if let Role::Follower(_) = it.role {
                 it.role = Role::Leaderless;
+            }
+        });
+    }
+
+    /// Records whether the others serve without this member. Has no effect while it has a leader.
+    pub(crate) fn set_unreached(&self, is_unreached: bool) {
+        self.update(|it| {
+            if let Role::Leaderless | Role::Unreached = it.role {
+                it.role = if is_unreached { Role::Unreached } else { Role::Leaderless };
             }
         });
     }

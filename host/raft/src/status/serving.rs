@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A state in which the member stores no entries comes before all others, because the leader must
 //!   not count on such a member.
-//! - Clients are sent away only while the leader reports that it can serve them.
+//! - Clients are sent away only while the leader, or a quorum of the others, reports that it serves.
 
 use std::sync::Arc;
 
@@ -11,6 +11,10 @@ use proto::instar::v1::ServingState;
 
 const NO_ENTRIES: &str = "the leader's heartbeats reach this member, but its entries do not; check \
     the network between them, above all its MTU, and use another member meanwhile";
+
+const UNREACHED: &str = "the other members have a leader, but it cannot connect to this member; check \
+    the firewall and the MTU between them, run `instarctl member update` if this member has moved, and \
+    use another member meanwhile";
 
 /// Why a member cannot use its state. It then serves neither requests nor streams, and does not
 /// respond to peers as their leader. It keeps replicating the log.
@@ -61,6 +65,8 @@ pub enum LeaderReport {
 pub(super) enum Role {
     #[default]
     Leaderless,
+    /// A quorum of the others serves, but their leader does not reach this member.
+    Unreached,
     Follower(LeaderReport),
     Leader {
         /// Why its entries do not reach a quorum.
@@ -102,6 +108,7 @@ impl Conditions {
             (Role::Follower(LeaderReport::ServesWithoutThisMember), _) => {
                 Some((ServingState::NoEntries, NO_ENTRIES.into()))
             }
+            (Role::Unreached, _) => Some((ServingState::NoEntries, UNREACHED.into())),
             (_, Some(why)) => Some((why.state(), why.to_string().into())),
             (Role::Leader { cannot_commit: Some(reason) }, None) => {
                 Some((ServingState::CannotCommit, reason.clone()))
@@ -153,13 +160,14 @@ impl Serving {
 pub(super) fn decide(conditions: &Conditions) -> Serving {
     let (state, reason) = match (conditions.fault(), &conditions.role) {
         (Some((state, reason)), _) => (state, Some(reason)),
-        (None, Role::Leaderless) => (ServingState::NoLeader, None),
+        (None, Role::Leaderless | Role::Unreached) => (ServingState::NoLeader, None),
         (None, Role::Follower(_) | Role::Leader { .. }) => (ServingState::Serving, None),
     };
     let clients = match conditions.role {
         Role::Follower(report) if report != LeaderReport::DoesNotServe && !state.is_healthy() => {
             ClientPolicy::SendAway
         }
+        Role::Unreached => ClientPolicy::SendAway,
         _ if conditions.out_of_service().is_some() => ClientPolicy::EndStreams,
         _ => ClientPolicy::Keep,
     };
@@ -175,6 +183,7 @@ mod tests {
     fn all_conditions() -> Vec<Conditions> {
         let roles = [
             Role::Leaderless,
+            Role::Unreached,
             Role::Follower(LeaderReport::DoesNotServe),
             Role::Follower(LeaderReport::Serves),
             Role::Follower(LeaderReport::ServesWithoutThisMember),
@@ -203,7 +212,10 @@ mod tests {
         for conditions in all_conditions() {
             let serving = decide(&conditions);
             let Conditions { role, disk_stall, lack_of_space, .. } = &conditions;
-            let is_left_out = *role == Role::Follower(LeaderReport::ServesWithoutThisMember);
+            let is_left_out = matches!(
+                role,
+                Role::Follower(LeaderReport::ServesWithoutThisMember) | Role::Unreached
+            );
             let lacks_entries = disk_stall.is_some() || lack_of_space.is_some() || is_left_out;
             let others_serve = is_left_out || *role == Role::Follower(LeaderReport::Serves);
             let lacks_state = conditions.out_of_service().is_some();

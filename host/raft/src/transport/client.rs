@@ -43,9 +43,6 @@ use super::snapshot::{self as snapshot_stream, Received};
 use super::stream_pool::StreamPool;
 use crate::error::MoveLeaderError;
 use crate::limits;
-use crate::membership::MembershipChange;
-use crate::reconfigure::changer::Attempt;
-use crate::reconfigure::wire as change_messages;
 use crate::status::{FollowerRoom, MemberStatus};
 use crate::types::{self, DecodeError, Member, Proposal, StoredMembership, Vote};
 
@@ -476,15 +473,15 @@ impl Peers {
     pub async fn change_membership(
         &self,
         leader_id: u64,
-        change: &MembershipChange,
-    ) -> Result<Attempt, PeerError> {
+        change: pb::change_membership_request::Change,
+    ) -> Result<pb::ChangeMembershipResponse, PeerError> {
         let request = pb::ChangeMembershipRequest {
             identity: Some(self.identity(leader_id)),
-            change: Some(change_messages::change_to_pb(change)),
+            change: Some(change),
         };
         let response =
             self.client(leader_id, Purpose::Request).await?.change_membership(request).await?;
-        Ok(change_messages::attempt_from_pb(response.into_inner()))
+        Ok(response.into_inner())
     }
 
     /// Asks the leader to transfer leadership to member `target_id`.

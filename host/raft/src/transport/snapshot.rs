@@ -14,7 +14,7 @@ use bytes::{Buf, Bytes};
 use futures_util::{Stream, StreamExt, stream};
 use instar_env::thread::{spawn_blocking, wait};
 use instar_env::tunable;
-use instar_storage::budget::Purpose;
+use instar_storage::budget::{Purpose, Work};
 use instar_storage::{AppliedState, DiskBudget, View, files, snapshot};
 use proto::instar::peer as pb;
 use tokio::sync::mpsc;
@@ -74,8 +74,13 @@ pub async fn send(
     let directory = directory.to_owned();
     let reported = Arc::downgrade(&report);
     spawn_blocking(move || {
-        let mut sink =
-            ChunkSink::new(chunks, directory, view.budget().clone(), limits::SNAPSHOT_DIRECT_SLACK);
+        let mut sink = ChunkSink::new(
+            chunks,
+            size_bytes,
+            directory,
+            view.budget().clone(),
+            limits::SNAPSHOT_DIRECT_SLACK,
+        );
         // The receiver rejects the truncated stream. A closed connection reports its own error.
         if let Err(error) = send_chunks(view, &mut sink)
             && !sink.is_closed()
@@ -185,7 +190,7 @@ fn build_state(
     size_bytes: u64,
 ) -> Result<AppliedState, SnapshotError> {
     // The state is somewhat larger than its snapshot.
-    budget.check_copy(Purpose::Replacement, size_bytes.saturating_add(size_bytes / 4))?;
+    budget.check_copy(Work::Recover, size_bytes.saturating_add(size_bytes / 4))?;
     let mut chunks = Chunks { queue, size_bytes, received: 0, unread: Bytes::new(), failure: None };
     let built = snapshot::receive(
         &mut chunks,
@@ -195,10 +200,7 @@ fn build_state(
     );
     if built.is_err() && chunks.failure.is_none() {
         // The error of a write is only text by now.
-        budget.check_copy(
-            Purpose::Replacement,
-            size_bytes - chunks.received + budget.margin_bytes() / 4,
-        )?;
+        budget.check(Work::Recover, size_bytes - chunks.received + budget.margin_bytes() / 4)?;
     }
     // A failed transfer is the cause of the error that the reader reports.
     let state = chunks.failure.take().map_or_else(|| Ok(built?), Err)?;

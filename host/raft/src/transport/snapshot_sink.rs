@@ -3,7 +3,7 @@
 //! While the sender holds its view, the state cannot reuse pages and grows with every write. The
 //! sink therefore waits for the peer only as long as it keeps up with
 //! `limits::SNAPSHOT_DIRECT_RATE`. A fast peer costs the sender no disk space, and a slow one does
-//! not hold the view.
+//! not hold the view. If the disk has no room for the file, the sink waits for the peer instead.
 //!
 //! Invariant: chunks are queued in the order in which they were written.
 
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use instar_env::{RarePath, thread};
-use instar_storage::budget::{DiskBudget, ScratchFile};
+use instar_storage::budget::{DiskBudget, ScratchFile, Work};
 use tokio::sync::mpsc;
 
 use crate::limits;
@@ -27,6 +27,8 @@ pub struct ChunkSink {
     queue: mpsc::Sender<Bytes>,
     /// Until when the next chunk waits for room in the queue.
     deadline: Instant,
+    /// The part of the snapshot that has not been written to the sink.
+    unwritten_bytes: u64,
     directory: PathBuf,
     budget: DiskBudget,
     spill: Option<ScratchFile>,
@@ -38,12 +40,21 @@ impl ChunkSink {
     /// The peer may fall behind the rate by `slack` before a file is created in `directory`.
     pub fn new(
         queue: mpsc::Sender<Bytes>,
+        size_bytes: u64,
         directory: PathBuf,
         budget: DiskBudget,
         slack: Duration,
     ) -> Self {
         let deadline = Instant::now() + slack;
-        Self { queue, deadline, directory, budget, spill: None, spill_sent_bytes: 0 }
+        Self {
+            queue,
+            deadline,
+            unwritten_bytes: size_bytes,
+            directory,
+            budget,
+            spill: None,
+            spill_sent_bytes: 0,
+        }
     }
 
     /// Whether the transfer has ended.
@@ -87,6 +98,8 @@ impl ChunkSink {
     }
 
     fn spill(&mut self, bytes: &[u8]) -> io::Result<()> {
+        // A file that cannot take the whole rest would use up the room, and not release the view.
+        self.budget.check_copy(Work::AddData, self.unwritten_bytes + self.budget.margin_bytes())?;
         let spill = match &mut self.spill {
             Some(spill) => spill,
             none => {
@@ -104,13 +117,15 @@ impl Write for ChunkSink {
         let bytes = &bytes[..bytes.len().min(limits::SNAPSHOT_CHUNK_BYTES)];
         let seconds = bytes.len() as f64 / limits::SNAPSHOT_DIRECT_RATE as f64;
         self.deadline += Duration::from_secs_f64(seconds);
-        while self.wait_for_room() {
+        self.unwritten_bytes = self.unwritten_bytes.saturating_sub(bytes.len() as u64);
+        // Whatever the reason why spilling fails, waiting for the peer still works.
+        while self.wait_for_room() || self.spill(bytes).is_err() {
             let Some(earlier) = self.next_spilled()? else {
                 return self.send(Bytes::copy_from_slice(bytes)).map(|()| bytes.len());
             };
             self.send(earlier)?;
         }
-        self.spill(bytes).map(|()| bytes.len())
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -127,6 +142,7 @@ mod tests {
         (
             ChunkSink::new(
                 chunks,
+                0,
                 directory.path().to_owned(),
                 DiskBudget::default(),
                 Duration::ZERO,
@@ -152,6 +168,24 @@ mod tests {
         sink.drain().expect("there is room");
         assert_eq!(take(), ["fg"]);
         assert_eq!(std::fs::read_dir(directory.path()).expect("a directory").count(), 0);
+    }
+
+    #[test]
+    fn sink_waits_for_the_peer_if_it_cannot_spill() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (mut sink, mut queue) = sink(&directory);
+        directory.close().expect("the directory is removed");
+        let writer = std::thread::spawn(move || {
+            ["a", "b", "c", "d"].map(|it| sink.write(it.as_bytes()).ok())
+        });
+        while queue.len() < 2 {
+            std::thread::yield_now();
+        }
+        assert_eq!(
+            Vec::from_iter(std::iter::from_fn(|| queue.blocking_recv())),
+            ["a", "b", "c", "d"]
+        );
+        assert_eq!(writer.join().expect("no panic"), [Some(1); 4]);
     }
 
     #[test]

@@ -138,7 +138,8 @@ fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerEr
         );
     }
     let opener = if config.unsafe_no_fsync { unsynced_files() } else { files() };
-    let (log, state) = Log::open_within(data.files(), &opener, data.new_budget()?)?;
+    let quota_bytes = instar_config::effective_quota(config.quota_backend_bytes).try_into().ok();
+    let (log, state) = Log::open_within(data.files(), &opener, data.new_budget(quota_bytes)?)?;
     metrics().maintenance.damage.log_bits_corrected.inc_by(log.corrected_bits() as u64);
     Ok((log, state))
 }

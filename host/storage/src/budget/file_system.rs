@@ -3,22 +3,26 @@
 //! Some file systems, such as ramfs, report no size. Their space is `None`, which callers take for enough.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use instar_env::file::{Allocation, Space};
 use instar_env::simulator;
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
-use rustix::io::Errno;
+use rustix::fs::{FallocateFlags, fallocate, statfs, statvfs};
 
 use crate::file::{if_found, names_in};
 use crate::private::FILE_MODE;
 
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
-const ZEROS: [u8; 4096] = [0; 4096];
+pub(super) const PAGE_BYTES: u64 = 4096;
+/// The types of file systems in `statfs`. The first is also that of ext2 and ext3.
+const EXT4: u32 = 0xef53;
+const BTRFS: u32 = 0x9123_683e;
+/// ext4 keeps 2 % of its blocks, and at most this many, even from root.
+const EXT4_INTERNAL_BLOCKS: u64 = 4096;
 
 /// The free space of the file system that has `path`, for a program that is not a running member.
 pub fn free_bytes(path: &Path) -> io::Result<Option<u64>> {
@@ -33,11 +37,36 @@ pub(super) fn space(path: &Path) -> io::Result<Option<Space>> {
     if disk.f_blocks == 0 {
         return Ok(None);
     }
-    Ok(Some(Space {
-        total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
-        free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
-        root_bytes: disk.f_bfree.saturating_sub(disk.f_bavail).saturating_mul(disk.f_frsize),
-    }))
+    let (mut free, mut for_root) = (disk.f_bavail, 0);
+    // On other file systems, not even root can use the difference between the two counts.
+    if disk.f_bfree > disk.f_bavail && is_on(EXT4, path)? {
+        if rustix::process::geteuid().is_root() {
+            let internal = EXT4_INTERNAL_BLOCKS.min(disk.f_blocks / 40);
+            free = free.max(disk.f_bfree.saturating_sub(internal));
+        } else {
+            for_root = disk.f_bfree - disk.f_bavail;
+        }
+    }
+    let [total_bytes, free_bytes, root_bytes] =
+        [disk.f_blocks, free, for_root].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+    Ok(Some(Space { total_bytes, free_bytes, root_bytes }))
+}
+
+fn is_on(file_system: u32, path: &Path) -> io::Result<bool> {
+    Ok(statfs(path)?.f_type as u32 == file_system)
+}
+
+/// Makes Btrfs overwrite a new file in place. Otherwise each write needs new space, also one to a free page.
+/// The log and the state have checksums of their own. Btrfs allows this only while a file is empty.
+pub(crate) fn avoid_copy_on_write(file: &File, path: &Path) -> io::Result<()> {
+    if file.metadata()?.len() == 0 && is_on(BTRFS, path)? {
+        #[cfg(target_os = "linux")]
+        rustix::fs::ioctl_setflags(
+            file,
+            rustix::fs::ioctl_getflags(file)? | rustix::fs::IFlags::NOCOW,
+        )?;
+    }
+    Ok(())
 }
 
 pub(super) fn is_full(error: &io::Error) -> bool {
@@ -52,6 +81,35 @@ pub(super) fn allocation(path: &Path) -> io::Result<Box<dyn Allocation>> {
     let file =
         File::options().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
     Ok(Box::new(RealFile(file)))
+}
+
+/// The space that a data file occupies. 0 if it is missing.
+pub(super) fn file_bytes(path: &Path) -> io::Result<u64> {
+    match if_found(fs::metadata(path))? {
+        Some(_) if simulator::current().is_some() => allocation(path)?.bytes(),
+        found => Ok(found.as_ref().map_or(0, content_bytes)),
+    }
+}
+
+/// Blocks beyond the length are the file system's own.
+fn content_bytes(file: &fs::Metadata) -> u64 {
+    file.len().min(file.blocks() * BLOCK_BYTES)
+}
+
+/// Creates a file of this size whose content does not matter. Returns the space that it occupies.
+pub(super) fn create_filled(path: &Path, bytes: u64) -> io::Result<u64> {
+    let file = allocation(path)?;
+    match file.allocate(0..bytes) {
+        // Zeros might be compressed.
+        Err(error) if error.kind() == ErrorKind::Unsupported => {
+            let noise =
+                Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(bytes as usize));
+            let mut written = File::options().write(true).open(path)?;
+            written.write_all(&noise).and_then(|()| written.sync_data())?;
+        }
+        allocated => allocated?,
+    }
+    file.bytes()
 }
 
 /// The space that a file or a directory occupies, without following links. 0 if it is missing.
@@ -69,22 +127,11 @@ struct RealFile(File);
 
 impl Allocation for RealFile {
     fn bytes(&self) -> io::Result<u64> {
-        // Blocks beyond the length are the file system's own.
-        let found = self.0.metadata()?;
-        Ok(found.len().min(found.blocks() * BLOCK_BYTES))
+        Ok(content_bytes(&self.0.metadata()?))
     }
 
-    fn resize(&self, bytes: u64) -> io::Result<()> {
-        if bytes <= self.bytes()? {
-            return self.0.set_len(bytes);
-        }
-        match fallocate(&self.0, FallocateFlags::empty(), 0, bytes) {
-            Err(Errno::OPNOTSUPP) => {
-                let mut offsets = (self.0.metadata()?.len()..bytes).step_by(ZEROS.len());
-                offsets.try_for_each(|offset| self.0.write_all_at(&ZEROS, offset))
-            }
-            allocated => Ok(allocated?),
-        }
+    fn allocate(&self, range: Range<u64>) -> io::Result<()> {
+        Ok(fallocate(&self.0, FallocateFlags::empty(), range.start, range.end - range.start)?)
     }
 
     fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {

@@ -5,22 +5,30 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use instar_env::file::Allocation;
 use instar_env::thread;
 use redb::StorageBackend;
 
-use super::file_system::{self, is_full};
-use super::{Account, DataFile, DiskBudget, PageMap, signed};
+use super::file_system::{self, PAGE_BYTES, is_full};
+use super::{DiskBudget, Work, signed};
 use crate::FileOpener;
+use crate::data_dir::STATE;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Released beyond the size of a write, for the file system's own records. Other programs may take it.
-const EXTRA_BYTES: u64 = 16 << 10;
+
+/// The two files that a member cannot do without.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DataFile {
+    State,
+    Log,
+}
 
 /// What a file is for, which decides how much of the reserve it may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,93 +41,96 @@ pub enum Purpose {
     Optional,
 }
 
-impl Purpose {
-    /// The part of the reserve that it must leave. The last is for the log, because a start stores a vote.
-    pub(super) fn kept_bytes(self, account: &Account) -> u64 {
-        match self {
-            Self::Essential(DataFile::Log) => 0,
-            Self::Essential(DataFile::State) => account.volume.margin_bytes() / 8,
-            Self::Replacement => account.volume.margin_bytes() / 4,
-            Self::Optional => u64::MAX,
-        }
-    }
-}
-
 impl DiskBudget {
     /// Makes the files of an opener use this budget.
     pub fn opener(&self, opener: &FileOpener, purpose: Purpose) -> FileOpener {
-        let budget = self.clone();
-        let opener = opener.clone();
+        let (budget, opener) = (self.clone(), opener.clone());
         Arc::new(move |path| {
             let file = opener(path)?;
-            Ok(Box::new(BudgetedFile { file, budget: budget.clone(), purpose, map: None }))
+            let Some(account) = budget.account(DataFile::State) else { return Ok(file) };
+            let state_number = path.ends_with(STATE).then(|| {
+                *account.volume.lock().free_pages() = None;
+                budget.0.state_files.fetch_add(1, Relaxed) + 1
+            });
+            let allocation = file_system::allocation(path)?;
+            Ok(Box::new(BudgetedFile {
+                file,
+                allocation,
+                budget: budget.clone(),
+                purpose,
+                state_number,
+            }))
         })
     }
 
-    /// Opens the log or the state, in place of any earlier one. The caller tells the map which pages it
-    /// no longer needs. An unlimited budget has no map.
-    pub(crate) fn open_data_file(
-        &self,
-        opener: &FileOpener,
-        path: &Path,
-        kind: DataFile,
-    ) -> io::Result<(Box<dyn StorageBackend>, Option<Arc<PageMap>>)> {
-        let file = opener(path)?;
-        let Some(account) = self.account(kind) else { return Ok((file, None)) };
-        let map = Arc::new(PageMap::new(file_system::allocation(path)?, file.len()?));
-        account.volume.set_map(kind, &map);
-        let purpose = Purpose::Essential(kind);
-        let file = BudgetedFile { file, budget: self.clone(), purpose, map: Some(map.clone()) };
-        Ok((Box::new(file), Some(map)))
-    }
-
-    /// Runs an operation that may allocate `bytes`, until it succeeds or no space is left to release.
+    /// Runs an operation that may allocate `bytes`, until it succeeds or no space is left to release. Calls
+    /// `released` with the size of each release.
     fn attempt(
         &self,
         purpose: Purpose,
         bytes: u64,
         operation: &dyn Fn() -> io::Result<()>,
+        released: &dyn Fn(u64),
     ) -> io::Result<()> {
-        let file = if let Purpose::Essential(file) = purpose { file } else { DataFile::State };
+        // The last of the reserve is for the log, because a start stores a vote.
+        let (file, work, kept_bytes) = match purpose {
+            Purpose::Essential(DataFile::Log) => (DataFile::Log, None, 0),
+            Purpose::Essential(DataFile::State) => (DataFile::State, None, self.margin_bytes() / 8),
+            Purpose::Replacement => (DataFile::State, Some(Work::Recover), self.margin_bytes() / 4),
+            Purpose::Optional => (DataFile::State, Some(Work::AddData), u64::MAX),
+        };
         let Some(account) = self.account(file) else { return operation() };
-        if purpose != Purpose::Essential(file) {
-            self.check_copy(purpose, bytes)?;
+        if let Some(work) = work {
+            self.check_copy(work, bytes)?;
             account.limit.fetch_sub(signed(bytes), Relaxed);
         }
-        let mut space = None;
         loop {
             match operation() {
                 Err(error) if is_full(&error) => {
-                    space = account.volume.note_refusal(space)?;
                     // Another program may just have filled the disk, and new writes must stop now.
                     self.measure();
-                    if !account.volume.release(bytes + EXTRA_BYTES, purpose.kept_bytes(account))? {
+                    let freed = account.volume.lock().release(kept_bytes)?;
+                    if freed == 0 {
                         return Err(error);
                     }
+                    released(freed);
                 }
                 done => return done,
             }
         }
     }
 
-    /// Returns all reusable pages to the file system.
     #[cfg(test)]
     pub(crate) fn release_all(&self) -> bool {
-        self.0.accounts[0].volume.release(u64::MAX, u64::MAX).unwrap()
+        std::iter::repeat_with(|| self.0.accounts[0].volume.lock().release(u64::MAX).unwrap())
+            .take_while(|it| *it > 0)
+            .count()
+            > 0
     }
 }
 
 #[derive(Debug)]
 struct BudgetedFile {
     file: Box<dyn StorageBackend>,
+    allocation: Box<dyn Allocation>,
     budget: DiskBudget,
     purpose: Purpose,
-    map: Option<Arc<PageMap>>,
+    /// For a state file, its value of `Inner::state_files`.
+    state_number: Option<u64>,
 }
 
 impl BudgetedFile {
-    fn run(&self, bytes: u64, operation: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
-        let attempt = || self.budget.attempt(self.purpose, bytes, operation);
+    /// Runs an operation that may allocate this range of the file.
+    fn run(&self, range: Range<u64>, operation: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+        // The file takes all that is released, before another program can. If that fails, so does the operation.
+        let take = |bytes: u64| {
+            let end = (range.start + bytes).min(self.file.len().unwrap_or(0));
+            if end > range.end {
+                drop(self.allocation.allocate(range.start..end));
+            }
+        };
+        let attempt =
+            || self.budget.attempt(self.purpose, range.end - range.start, operation, &take);
         let must_wait = |error: &io::Error| is_full(error) && self.may_wait();
         let mut result = attempt();
         if let Err(error) = &result
@@ -138,10 +149,9 @@ impl BudgetedFile {
 
     /// A state file that was replaced must not wait, because closing it is what frees space.
     fn may_wait(&self) -> bool {
-        let Purpose::Essential(kind) = self.purpose else { return false };
-        let current = self.budget.account(kind).and_then(|account| account.volume.map(kind));
-        let is_replaced = matches!((&self.map, &current), (Some(a), Some(b)) if !Arc::ptr_eq(a, b));
-        self.budget.is_running() && !is_replaced
+        let is_replaced =
+            self.state_number.is_some_and(|it| it < self.budget.0.state_files.load(Relaxed));
+        matches!(self.purpose, Purpose::Essential(_)) && self.budget.is_running() && !is_replaced
     }
 }
 
@@ -154,12 +164,12 @@ impl StorageBackend for BudgetedFile {
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.run(0, &|| self.file.set_len(len))?;
-        if let Some(map) = &self.map {
-            map.set_unused(len..u64::MAX);
+    /// A state file may stay longer than redb asks. redb takes the rest for free pages when it opens the file.
+    fn set_len(&self, mut len: u64) -> io::Result<()> {
+        if self.state_number.is_some() && self.budget.keeps_space() {
+            len = len.max(self.allocation.bytes()? / PAGE_BYTES * PAGE_BYTES);
         }
-        Ok(())
+        self.run(len..len, &|| self.file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -167,10 +177,13 @@ impl StorageBackend for BudgetedFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if let Some(map) = &self.map {
-            map.set_in_use(offset..offset + data.len() as u64);
+        let range = offset..offset + data.len() as u64;
+        if let (Some(_), Some(account)) = (self.state_number, self.budget.account(DataFile::State))
+            && let Some(free_pages) = account.volume.lock().free_pages()
+        {
+            free_pages.note_write(&range);
         }
-        self.run(data.len() as u64, &|| self.file.write(offset, data))
+        self.run(range, &|| self.file.write(offset, data))
     }
 
     fn close(&self) -> io::Result<()> {
@@ -204,7 +217,7 @@ impl ScratchFile {
 impl Write for ScratchFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let append = || self.file.write_all_at(bytes, self.length);
-        self.budget.attempt(Purpose::Optional, bytes.len() as u64, &append)?;
+        self.budget.attempt(Purpose::Optional, bytes.len() as u64, &append, &drop)?;
         self.length += bytes.len() as u64;
         self.budget.0.scratch_bytes.fetch_add(bytes.len() as u64, Relaxed);
         // Threads that serve small requests may be waiting for this core.

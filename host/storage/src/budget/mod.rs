@@ -1,16 +1,8 @@
 //! The disk space of a member. Everything that writes to its volumes asks here.
 //!
-//! Of what is available on a volume (`volume`), a *reserve* is for work that must go on: deletes,
-//! compactions, checkpoints and restarts. The rest is *room*, for new data and for copies. The reserve has a
-//! fixed part, and the size of the key index, which is about what a tombstone for every key takes.
-//!
-//! | Room | Then |
-//! |---|---|
-//! | Tight | The disk is measured more often. |
-//! | Low | Checkpoints are frequent, backups that pin pages end, and half-empty pages are repacked. |
-//! | None | Writes that grow the store are refused, and copies fail. |
-//! | None, and half the fixed part used | A follower takes no more entries. |
-//! | Nothing is available | Writes of the log and the state wait (`files`). |
+//! A *reserve* on each volume is for work that must go on: deletes, compactions, checkpoints and restarts. The
+//! rest is *room* for new data. `space` has the arithmetic, `volume` measures, and `files` handles a write that
+//! finds no space.
 //!
 //! Invariants:
 //! - The budget is local, and decides the result of no log entry.
@@ -19,10 +11,13 @@
 
 mod file_system;
 mod files;
-mod page_map;
 mod pins;
+mod reserve;
+mod space;
+mod unused;
 mod volume;
 
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,17 +25,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::{fs, io};
 
-pub use self::file_system::free_bytes;
-pub(crate) use self::file_system::occupied_bytes;
-pub use self::files::{Purpose, ScratchFile};
-pub(crate) use self::page_map::PageMap;
-pub(crate) use self::pins::{Pin, Pins};
-pub use self::volume::DataFile;
-use self::volume::{Measured, Volume};
-use crate::{NoSpace, limits};
+use parking_lot::Mutex;
 
-/// The reserve file in `member`, and the extension of the one beside a log on another volume.
-pub(crate) const RESERVE: &str = "reserve";
+pub use self::file_system::free_bytes;
+pub(crate) use self::file_system::{avoid_copy_on_write, occupied_bytes};
+pub use self::files::{DataFile, Purpose, ScratchFile};
+pub(crate) use self::pins::{Pin, Pins};
+pub(crate) use self::reserve::{RESERVE, delete_reserve};
+use self::space::Space;
+pub use self::space::{Level, Work};
+use self::volume::{Measured, Volume};
+use crate::data_dir::{LOG, STATE};
+use crate::{MustEnd, NoSpace, limits};
+
 /// The room of a volume without a size. Sums of it do not overflow.
 pub const UNLIMITED_BYTES: u64 = 1 << 60;
 /// A byte that is written takes space in the log, and in the state.
@@ -54,34 +51,47 @@ pub struct DiskBudget(Arc<Inner>);
 struct Inner {
     /// That of the state first, and that of the log last. They may be one.
     accounts: Vec<Account>,
+    /// `--quota-backend-bytes`, unless the quota is disabled.
+    quota_bytes: Option<u64>,
     /// What was put in the state since the start, and the part of that which is on disk.
     put_bytes: AtomicU64,
     stored_bytes: AtomicU64,
     /// What was removed from the state since the start, or packed more densely.
     freed_bytes: AtomicU64,
+    /// Whether work was refused since the state last looked for its free pages.
+    has_refused_work: AtomicBool,
     pins: Pins,
     is_running: AtomicBool,
     waiting_writes: AtomicU64,
+    /// How many state files were opened. Only the last is the member's state.
+    state_files: AtomicU64,
     /// The size of all `ScratchFile`s.
     scratch_bytes: AtomicU64,
 }
 
+/// A volume, and the numbers of its `Space`.
 #[derive(Debug)]
 struct Account {
-    volume: Volume,
-    tombstone_bytes: AtomicU64,
-    /// The value of `charged_bytes` at which only the reserve is left.
+    directory: PathBuf,
+    volume: Mutex<Volume>,
+    /// `None` if the size of the volume is unknown.
+    measured: Mutex<Option<Measured>>,
+    /// The value of `charged_bytes` at which nothing is available.
     limit: AtomicI64,
+    tombstone_bytes: AtomicU64,
+    margin_bytes: AtomicU64,
 }
 
 impl Account {
-    fn open(reserve_path: PathBuf) -> io::Result<Self> {
-        let volume = Volume::open(reserve_path)?;
-        Ok(Self { volume, tombstone_bytes: 0.into(), limit: signed(UNLIMITED_BYTES).into() })
-    }
-
-    fn reserve_bytes(&self) -> u64 {
-        self.volume.reserve_bytes(self.tombstone_bytes.load(Relaxed))
+    fn open(reserve: PathBuf, paths: [Option<PathBuf>; 2]) -> io::Result<Self> {
+        Ok(Self {
+            directory: reserve.parent().unwrap_or(&reserve).to_owned(),
+            volume: Volume::open(reserve, paths)?.into(),
+            measured: None.into(),
+            limit: signed(UNLIMITED_BYTES).into(),
+            tombstone_bytes: 0.into(),
+            margin_bytes: limits::DISK_MARGIN_BYTES.into(),
+        })
     }
 }
 
@@ -96,70 +106,72 @@ pub struct Figures {
 }
 
 impl DiskBudget {
-    /// The budget for the files in `member`, and for a log that may link to another volume.
-    pub(crate) fn open(member: &Path, log: &Path) -> io::Result<Self> {
-        let mut accounts = vec![Account::open(member.join(RESERVE))?];
-        let log = fs::canonicalize(log)?;
+    /// The budget for the files in `member`, whose log may link to another volume.
+    pub(crate) fn open(member: &Path, quota_bytes: Option<u64>) -> io::Result<Self> {
+        let (reserve, state) = (member.join(RESERVE), Some(member.join(STATE)));
+        let log = fs::canonicalize(member.join(LOG))?;
         // On overlayfs, a file can have another device than its directory.
-        if fs::metadata(log.parent().unwrap_or(member))?.dev() != fs::metadata(member)?.dev() {
-            accounts.push(Account::open(log.with_extension(RESERVE))?);
-        }
-        let budget = Self(Arc::new(Inner { accounts, ..Inner::default() }));
+        let accounts =
+            if fs::metadata(log.parent().unwrap_or(member))?.dev() == fs::metadata(member)?.dev() {
+                vec![Account::open(reserve, [state, Some(log)])?]
+            } else {
+                vec![
+                    Account::open(reserve, [state, None])?,
+                    Account::open(log.with_extension(RESERVE), [None, Some(log)])?,
+                ]
+            };
+        let budget = Self(Arc::new(Inner { accounts, quota_bytes, ..Inner::default() }));
         budget.measure();
         Ok(budget)
     }
 
-    /// Measures the volumes, and refills their reserve files. A running member calls it regularly.
+    /// Measures the volumes, and refills their reserves. A running member calls it regularly.
     pub fn maintain(&self) -> io::Result<()> {
-        let mut result = Ok(());
-        for account in &self.0.accounts {
-            result = result.and(match self.measure_one(account) {
-                Ok(Some(Measured { space, .. })) if !self.has_waiting_writes() => {
-                    account.volume.refill(space, account.tombstone_bytes.load(Relaxed))
-                }
-                measured => measured.map(drop),
-            });
-        }
-        result
+        let maintain = |account: &Account| match self.measure_one(account)? {
+            Some(measured) if !self.has_waiting_writes() => {
+                account.volume.lock().refill(&measured, account.tombstone_bytes.load(Relaxed))
+            }
+            _ => Ok(()),
+        };
+        Vec::from_iter(self.0.accounts.iter().map(maintain)).into_iter().collect()
     }
 
     /// Measures the volumes. `None` if the size of none is known; `maintain` reports why.
     pub fn measure(&self) -> Option<Figures> {
         let figures = Vec::from_iter(self.0.accounts.iter().filter_map(|account| {
-            let free_bytes = self.measure_one(account).ok()??.space.free_bytes;
-            let reserve_bytes = account.reserve_bytes();
-            Some(Figures { free_bytes, reserve_bytes, room_bytes: self.balance(account) })
+            let free_bytes = self.measure_one(account).ok()??.free;
+            let space = self.space(account);
+            let reserve_bytes = space.reserve().cast_unsigned();
+            Some(Figures { free_bytes, reserve_bytes, room_bytes: space.usable(Work::AddData) })
         }));
         let free_bytes = figures.iter().map(|it| it.free_bytes).min()?;
         Some(Figures { free_bytes, ..figures.into_iter().min_by_key(|it| it.room_bytes)? })
     }
 
     fn measure_one(&self, account: &Account) -> io::Result<Option<Measured>> {
+        let mut volume = account.volume.lock();
         let mut limit = self.charged_bytes();
         if std::ptr::eq(account, &self.0.accounts[0]) {
             limit -= signed(self.put_bytes().saturating_sub(self.0.stored_bytes.load(Relaxed)));
         }
-        let measured = account.volume.measure();
-        limit += match measured {
-            Ok(Some(it)) => signed(it.available_bytes) - signed(account.reserve_bytes()),
-            Ok(None) | Err(_) => signed(UNLIMITED_BYTES),
-        };
-        account.limit.store(limit, Relaxed);
-        measured
-    }
-
-    /// The most that the writes since the start can have taken. It grows alike on all members.
-    pub fn charged_bytes(&self) -> i64 {
-        signed(COPIES_PER_WRITE * self.put_bytes())
-    }
-
-    fn balance(&self, account: &Account) -> i64 {
-        let balance = account.limit.load(Relaxed) - self.charged_bytes();
-        if self.has_waiting_writes() {
-            balance.min(-signed(account.reserve_bytes()))
-        } else {
-            balance
+        let result = volume.measure();
+        let measured = result.as_ref().ok().copied().flatten();
+        if let Some(it) = measured {
+            account.margin_bytes.store(it.margin, Relaxed);
         }
+        account
+            .limit
+            .store(limit + signed(measured.map_or(UNLIMITED_BYTES, |it| it.available)), Relaxed);
+        *account.measured.lock() = measured;
+        result
+    }
+
+    fn space(&self, account: &Account) -> Space {
+        let [tombstones, margin] =
+            [&account.tombstone_bytes, &account.margin_bytes].map(|it| signed(it.load(Relaxed)));
+        let available = account.limit.load(Relaxed) - self.charged_bytes();
+        let available = if self.has_waiting_writes() { available.min(0) } else { available };
+        Space { available, tombstones, margin }
     }
 
     fn account(&self, file: DataFile) -> Option<&Account> {
@@ -169,22 +181,37 @@ impl DiskBudget {
         }
     }
 
+    /// All zero if the size of the file's volume is unknown.
+    fn measured(&self, file: DataFile) -> Measured {
+        self.account(file).and_then(|it| *it.measured.lock()).unwrap_or_default()
+    }
+
+    /// The most that the writes since the start can have taken. It grows alike on all members.
+    pub fn charged_bytes(&self) -> i64 {
+        signed(COPIES_PER_WRITE * self.put_bytes())
+    }
+
     /// The room for writes, which need both files.
     pub fn room_bytes(&self) -> u64 {
         self.room_for(DataFile::State).min(self.room_for(DataFile::Log))
     }
 
     pub fn room_for(&self, file: DataFile) -> u64 {
-        self.account(file).map_or(UNLIMITED_BYTES, |it| self.balance(it).max(0).cast_unsigned())
+        let room = |account| self.space(account).usable(Work::AddData).max(0).cast_unsigned();
+        self.account(file).map_or(UNLIMITED_BYTES, room)
+    }
+
+    pub fn level(&self, file: DataFile) -> Level {
+        self.account(file).map_or(Level::Normal, |account| self.space(account).level())
     }
 
     /// See `limits::DISK_MARGIN_BYTES`.
     pub fn margin_bytes(&self) -> u64 {
-        let margins = self.0.accounts.iter().map(|it| it.volume.margin_bytes());
+        let margins = self.0.accounts.iter().map(|it| it.margin_bytes.load(Relaxed));
         margins.min().unwrap_or(limits::DISK_MARGIN_BYTES)
     }
 
-    /// The room below which a disk is tight.
+    /// The room below which estimates are too coarse: the disk is then measured more often, and each write is checked.
     pub fn tight_bytes(&self) -> u64 {
         limits::DISK_TIGHT_MARGINS * self.margin_bytes()
     }
@@ -193,62 +220,75 @@ impl DiskBudget {
         self.room_bytes() < self.tight_bytes()
     }
 
-    pub fn is_low(&self, file: DataFile) -> bool {
-        self.room_for(file) < self.margin_bytes()
+    /// Whether the state file must keep its space, because other programs are about to fill its volume.
+    pub fn keeps_space(&self) -> bool {
+        let Measured { is_shared, free, .. } = self.measured(DataFile::State);
+        is_shared && free < self.tight_bytes()
     }
 
-    /// Checks that `bytes` fit in the room of every volume.
-    pub fn check_room(&self, bytes: u64) -> Result<(), NoSpace> {
-        self.0.accounts.iter().try_for_each(|account| self.require(account, signed(bytes)))
+    /// False if a file system gives the reserve's files no space.
+    pub fn holds_reserve(&self) -> bool {
+        self.0.accounts.iter().all(|it| it.volume.lock().holds_reserve())
     }
 
-    /// Checks that log entries of this size can be stored and applied. They leave what deleting all keys
-    /// needs. If a full cluster awaits them, they leave only the pages that a compaction copies.
-    pub fn check_entries(&self, bytes: u64, is_awaited: bool) -> Result<(), NoSpace> {
-        let (needed, margin) = (COPIES_PER_WRITE * bytes, self.margin_bytes());
-        let usable = |it: &Account| {
-            if is_awaited { it.reserve_bytes().saturating_sub(margin) } else { 2 * margin }
-        };
-        let fits = |it: &Account| self.balance(it) + signed(usable(it)) >= signed(needed);
-        // The operator should restore the reserve too.
-        if self.0.accounts.iter().all(fits) { Ok(()) } else { self.check_room(needed + margin) }
+    /// Checks that `work` may take `bytes` on every volume.
+    pub fn check(&self, work: Work, bytes: u64) -> Result<(), NoSpace> {
+        self.0.accounts.iter().try_for_each(|account| self.require(account, work, bytes))
     }
 
-    /// Checks that a copy of this size fits beside the state.
-    pub fn check_copy(&self, purpose: Purpose, bytes: u64) -> Result<(), NoSpace> {
-        let Some(account) = self.account(DataFile::State) else { return Ok(()) };
-        let usable_reserve = account.reserve_bytes().saturating_sub(purpose.kept_bytes(account));
-        let needed = signed(bytes) - signed(usable_reserve);
-        if self.balance(account) < needed {
-            self.measure();
+    /// Like `check`, for a file beside the state.
+    pub fn check_copy(&self, work: Work, bytes: u64) -> Result<(), NoSpace> {
+        self.account(DataFile::State).map_or(Ok(()), |account| self.require(account, work, bytes))
+    }
+
+    fn require(&self, account: &Account, work: Work, bytes: u64) -> Result<(), NoSpace> {
+        let missing = || signed(bytes) - self.space(account).usable(work);
+        if missing() > 0 {
+            // An error leaves the volume unlimited, and `maintain` reports it.
+            drop(self.measure_one(account));
         }
-        self.require(account, needed)
+        let Ok(missing_bytes @ 1..) = u64::try_from(missing()) else { return Ok(()) };
+        self.0.has_refused_work.store(true, Relaxed);
+        Err(NoSpace { directory: account.directory.clone(), missing_bytes })
     }
 
     /// Like `check_copy`, for files that do not use this budget, and so need the space to be free.
     pub fn make_room(&self, bytes: u64) -> io::Result<()> {
-        self.check_copy(Purpose::Optional, bytes)?;
-        let Some(Account { volume, .. }) = self.account(DataFile::State) else { return Ok(()) };
-        let missing = bytes.saturating_sub(free_bytes(volume.directory())?.unwrap_or(bytes));
-        volume.release(missing, u64::MAX).map(drop)
+        self.check_copy(Work::AddData, bytes)?;
+        let Some(account) = self.account(DataFile::State) else { return Ok(()) };
+        while free_bytes(&account.directory)?.is_some_and(|free| free < bytes)
+            && account.volume.lock().release(u64::MAX)? > 0
+        {}
+        Ok(())
+    }
+
+    /// What the member's files may still grow by under the manual's rule for the size of a volume.
+    pub fn allowance_bytes(&self) -> u64 {
+        let Some(quota_bytes) = self.0.quota_bytes else { return UNLIMITED_BYTES };
+        let bound =
+            quota_bytes.saturating_mul(limits::DISK_QUOTAS).saturating_add(limits::DISK_BASE_BYTES);
+        let reserve = limits::DISK_RESERVE_MARGINS * self.margin_bytes();
+        let used = self.measured(DataFile::State).occupied[0] + self.in_use_bytes(DataFile::Log);
+        bound.saturating_sub(used + reserve).min(UNLIMITED_BYTES)
     }
 
     /// Checks that old views may go on keeping `pinned_bytes` from being reused. One that pins little may
     /// always, so that a full member can be backed up.
-    pub(crate) fn check_pinned(&self, pinned_bytes: u64) -> Result<(), NoSpace> {
+    pub(crate) fn check_pinned(&self, pinned_bytes: u64) -> Result<(), MustEnd> {
         let margin = self.margin_bytes();
-        match self.account(DataFile::State) {
-            Some(account) if pinned_bytes > margin / 4 => self.require(account, signed(margin)),
-            _ => Ok(()),
+        if pinned_bytes <= margin / 4 {
+            return Ok(());
         }
-    }
-
-    fn require(&self, account: &Account, balance: i64) -> Result<(), NoSpace> {
-        match u64::try_from(balance - self.balance(account)) {
-            Ok(missing_bytes @ 1..) => {
-                Err(NoSpace { directory: account.volume.directory().to_owned(), missing_bytes })
-            }
-            _ => Ok(()),
+        self.check_copy(Work::AddData, margin)?;
+        // A file that has reached the bound earlier has free pages for a quota's worth.
+        let unused_log_bytes =
+            self.measured(DataFile::Log).occupied[1] - self.in_use_bytes(DataFile::Log);
+        let is_at_bound =
+            self.allowance_bytes() <= unused_log_bytes + limits::DISK_RESERVE_MARGINS * margin;
+        if is_at_bound && self.0.quota_bytes < Some(pinned_bytes) {
+            Err(MustEnd::AtBound)
+        } else {
+            Ok(())
         }
     }
 
@@ -270,9 +310,13 @@ impl DiskBudget {
         self.0.freed_bytes.load(Relaxed)
     }
 
-    /// The pages of a file that hold data. 0 in an unlimited budget.
+    pub(crate) fn has_refused_work(&self) -> bool {
+        self.0.has_refused_work.load(Relaxed)
+    }
+
+    /// The space of a file without the parts that are known to be unused. 0 in an unlimited budget.
     pub(crate) fn in_use_bytes(&self, file: DataFile) -> u64 {
-        self.account(file).and_then(|it| it.volume.map(file)).map_or(0, |map| map.in_use_bytes())
+        self.measured(file).in_use[file as usize]
     }
 
     pub(crate) fn scratch_bytes(&self) -> u64 {
@@ -300,11 +344,30 @@ impl DiskBudget {
         self.0.freed_bytes.fetch_add(bytes, Relaxed);
     }
 
-    pub(crate) fn set_index_bytes(&self, bytes: u64) {
+    /// Takes the free pages in the first `length` bytes of the state file. Nothing may be writing to that file.
+    pub(crate) fn set_free_pages(&self, length: u64, mut parts: Vec<Range<u64>>) -> io::Result<()> {
+        let Some(account) = self.account(DataFile::State) else { return Ok(()) };
+        // The file may be longer than redb knows (`keeps_space`).
+        let end = fs::metadata(account.directory.join(STATE))?.len().max(length);
+        let step = self.margin_bytes() / 4;
+        parts
+            .extend((length..end).step_by(step as usize).map(|start| start..end.min(start + step)));
+        account.volume.lock().set_unused(DataFile::State, end, parts)?;
+        self.0.has_refused_work.store(false, Relaxed);
+        self.measure_one(account).map(drop)
+    }
+
+    pub(crate) fn set_tombstone_bytes(&self, bytes: u64) {
         if let Some(account) = self.account(DataFile::State) {
-            let before = account.tombstone_bytes.swap(bytes, Relaxed);
-            account.limit.fetch_add(signed(before) - signed(bytes), Relaxed);
+            account.tombstone_bytes.store(bytes, Relaxed);
         }
+    }
+
+    /// Holes may be punched in `parts` of the log until the next call, which the log makes before it writes there.
+    pub(crate) fn set_free_segments(&self, length: u64, parts: Vec<Range<u64>>) -> io::Result<()> {
+        let set =
+            |account: &Account| account.volume.lock().set_unused(DataFile::Log, length, parts);
+        self.account(DataFile::Log).map_or(Ok(()), set)
     }
 }
 

@@ -1,190 +1,160 @@
-//! One file system that a member uses: what is available on it, and the file that holds its reserve.
+//! One file system that a member uses: measures it, and moves space to the file that needs it.
 //!
-//! *Available* is the free space, the reusable pages of the log and the state, and the reserve file. That
-//! file has no content. It keeps other programs from taking the space that deleting and restarting need.
+//! Space moves only when a write has found none, so what the member has freed stays its own until then.
 
-use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
 
-use instar_env::file::{Allocation, Space};
 use instar_env::{RarePath, tunable};
-use parking_lot::Mutex;
 
-use super::file_system::{self, is_full};
-use super::page_map::PageMap;
+use super::DataFile;
+use super::file_system;
+use super::reserve::{Refill, Reserve};
+use super::unused::Unused;
 use crate::limits;
 
-/// The reserve file also holds the room for tombstones once less than this part of the volume is free.
-const NEARLY_FULL_DIVISOR: u64 = 10;
+/// The reserve's files also hold the space for tombstones once less than this part of the volume is free.
+/// Other programs share a volume if they use more than this part of it.
+const VOLUME_DIVISOR: u64 = 10;
+const RESERVE_FILES_PER_MARGIN: u64 = 8;
 
-/// The two files that a member cannot do without.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DataFile {
-    State,
-    Log,
-}
-
+/// Its owner locks it, so that no space is counted twice while it moves.
 #[derive(Debug)]
 pub(super) struct Volume {
-    reserve_path: PathBuf,
-    margin_bytes: AtomicU64,
-    /// Indexed by `DataFile`.
-    maps: Mutex<[Weak<PageMap>; 2]>,
-    /// Locked while space moves between the files and the file system, so that none is counted twice.
-    reserve: Mutex<Reserve>,
+    /// The data files that are on this volume, by `DataFile`.
+    paths: [Option<PathBuf>; 2],
+    /// `None` until the file has reported its unused parts.
+    unused: [Option<Unused>; 2],
+    directory: PathBuf,
+    reserve: Reserve,
+    /// The most free space that the file system was seen to keep for root.
+    root_bytes: u64,
 }
 
-#[derive(Debug, Default)]
-struct Reserve {
-    /// `None` until it exists.
-    file: Option<Box<dyn Allocation>>,
-    /// A user's disk quota does not show in the free space.
-    is_over_quota: bool,
-    /// Root has filled the volume beyond what others may use, so pages that are released do not come back.
-    is_filled_by_root: bool,
-    /// Whether the file system cannot punch holes, such as NFS before 4.2. `None` until that was tried.
-    lacks_holes: Option<bool>,
-}
-
-impl Reserve {
-    fn bytes(&self) -> io::Result<u64> {
-        self.file.as_ref().map_or(Ok(0), |file| file.bytes())
-    }
-}
-
-/// One measurement of a volume.
-#[derive(Debug, Clone, Copy)]
+/// One measurement of a volume, in bytes.
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Measured {
-    pub space: Space,
-    pub available_bytes: u64,
+    pub total: u64,
+    /// What this process may allocate.
+    pub free: u64,
+    /// See `Space::available`.
+    pub available: u64,
+    pub margin: u64,
+    /// The space of each `DataFile`, and the part of it that is not known to be unused.
+    pub occupied: [u64; 2],
+    pub in_use: [u64; 2],
+    pub is_shared: bool,
 }
 
 impl Volume {
-    /// Creates no file.
-    pub fn open(reserve_path: PathBuf) -> io::Result<Self> {
-        let mut reserve = Reserve::default();
-        if reserve_path.try_exists()? {
-            reserve.file = Some(file_system::allocation(&reserve_path)?);
+    pub fn open(reserve: PathBuf, paths: [Option<PathBuf>; 2]) -> io::Result<Self> {
+        let directory = reserve.parent().unwrap_or(&reserve).to_owned();
+        Ok(Self {
+            paths,
+            unused: [None, None],
+            directory,
+            reserve: Reserve::open(reserve)?,
+            root_bytes: 0,
+        })
+    }
+
+    pub fn holds_reserve(&self) -> bool {
+        self.reserve.last_refill != Refill::HoldsNothing
+    }
+
+    /// See `Unused::set`.
+    pub fn set_unused(
+        &mut self,
+        file: DataFile,
+        length: u64,
+        parts: Vec<Range<u64>>,
+    ) -> io::Result<()> {
+        let Some(path) = &self.paths[file as usize] else { return Ok(()) };
+        match &mut self.unused[file as usize] {
+            Some(unused) => unused.set(length, parts),
+            none => none.insert(Unused::new(file_system::allocation(path)?)).set(length, parts),
         }
-        let margin_bytes = tunable!(limits::DISK_MARGIN_BYTES).into();
-        Ok(Self { reserve_path, margin_bytes, maps: Mutex::default(), reserve: reserve.into() })
+        Ok(())
     }
 
-    pub fn directory(&self) -> &Path {
-        self.reserve_path.parent().unwrap_or(&self.reserve_path)
-    }
-
-    pub fn margin_bytes(&self) -> u64 {
-        self.margin_bytes.load(Ordering::Relaxed)
-    }
-
-    pub fn reserve_bytes(&self, tombstone_bytes: u64) -> u64 {
-        limits::DISK_RESERVE_MARGINS * self.margin_bytes() + tombstone_bytes
-    }
-
-    pub fn set_map(&self, file: DataFile, map: &Arc<PageMap>) {
-        self.maps.lock()[file as usize] = Arc::downgrade(map);
-    }
-
-    pub fn map(&self, file: DataFile) -> Option<Arc<PageMap>> {
-        self.maps.lock()[file as usize].upgrade()
+    /// The list of the state file.
+    pub fn free_pages(&mut self) -> &mut Option<Unused> {
+        &mut self.unused[DataFile::State as usize]
     }
 
     /// `None` if the file system reports no size.
-    pub fn measure(&self) -> io::Result<Option<Measured>> {
-        let mut reserve = self.reserve.lock();
-        let mut available_bytes = reserve.bytes()?;
-        // New data stays in the state, so the log's pages are room only if they can move there.
-        let (state, mut log) = (self.map(DataFile::State), self.map(DataFile::Log));
-        if reserve.lacks_holes == Some(true) && state.is_some() {
-            log = None;
-        }
-        for map in log.into_iter().chain(state) {
-            available_bytes += map.reusable_bytes()?;
-        }
-        let Some(space) = file_system::space(self.directory())? else { return Ok(None) };
-        reserve.is_filled_by_root &= space.free_bytes == 0;
-        if reserve.is_filled_by_root {
-            available_bytes = 0;
-        }
-        if !reserve.is_over_quota {
-            available_bytes = available_bytes.saturating_add(space.free_bytes);
-        }
-        let share = space.total_bytes / limits::DISK_MARGIN_DIVISOR;
-        self.margin_bytes.store(share.min(tunable!(limits::DISK_MARGIN_BYTES)), Ordering::Relaxed);
-        Ok(Some(Measured { space, available_bytes }))
-    }
-
-    /// Brings the reserve file to its size, as far as the free space allows. One margin of the reserve stays
-    /// outside it, for small files and the file system's own needs.
-    pub fn refill(&self, space: Space, tombstone_bytes: u64) -> io::Result<()> {
-        let mut reserve = self.reserve.lock();
-        let held = reserve.bytes()?;
-        if let (Some(file), None) = (&reserve.file, reserve.lacks_holes) {
-            reserve.lacks_holes = Some(
-                file.punch_hole(held..held + 1)
-                    .is_err_and(|it| it.kind() == ErrorKind::Unsupported),
-            );
-        }
-        let margin = self.margin_bytes();
-        let obtainable = held.saturating_add(space.free_bytes.saturating_sub(margin / 2));
-        let mut wanted = self.reserve_bytes(tombstone_bytes) - margin;
-        if obtainable > (space.total_bytes / NEARLY_FULL_DIVISOR).max(2 * wanted) {
-            wanted -= tombstone_bytes;
-        }
-        let bytes = wanted.min(obtainable);
-        if (bytes..=wanted + margin).contains(&held) {
-            reserve.is_over_quota = false;
-            return Ok(());
-        }
-        let resized = match &reserve.file {
-            Some(file) => file.resize(bytes),
-            None => file_system::allocation(&self.reserve_path)
-                .and_then(|file| reserve.file.insert(file).resize(bytes)),
-        };
-        reserve.is_over_quota =
-            matches!(&resized, Err(it) if it.kind() == ErrorKind::QuotaExceeded);
-        match resized {
-            // Another writer was faster, which the next measurement shows.
-            Err(error) if is_full(&error) => Ok(()),
-            resized => resized,
-        }
-    }
-
-    /// Call it each time a write finds no space, with the result from before the last `release` for it.
-    pub fn note_refusal(&self, before: Option<Space>) -> io::Result<Option<Space>> {
-        let now = file_system::space(self.directory())?;
-        if let (Some(before), Some(now)) = (before, now) {
-            self.reserve.lock().is_filled_by_root |= now.root_bytes > before.root_bytes;
-        }
-        Ok(now)
-    }
-
-    /// Gives about `wanted_bytes` to the file system: reusable pages first, and then what the reserve file has
-    /// above `kept_bytes`. Returns whether there was anything to give.
-    pub fn release(&self, wanted_bytes: u64, kept_bytes: u64) -> io::Result<bool> {
-        let reserve = self.reserve.lock();
-        let mut missing = wanted_bytes;
-        let files: &[_] =
-            if reserve.is_filled_by_root { &[] } else { &[DataFile::State, DataFile::Log] };
-        for map in files.iter().filter_map(|file| self.map(*file)) {
-            match map.release(missing) {
-                // A hole can need a block for the file system's records.
-                Err(error) if is_full(&error) || error.kind() == ErrorKind::Unsupported => {}
-                released => missing = missing.saturating_sub(released?),
+    pub fn measure(&mut self) -> io::Result<Option<Measured>> {
+        let (mut occupied, mut in_use, mut available) = ([0; 2], [0; 2], self.reserve.bytes());
+        for file in [DataFile::State, DataFile::Log] {
+            let (at, unused) = (file as usize, self.unused[file as usize].as_ref());
+            occupied[at] = self.paths[at].as_deref().map_or(Ok(0), file_system::file_bytes)?;
+            let unused_bytes = unused.map_or(0, |it| it.bytes(occupied[at]));
+            in_use[at] = occupied[at] - unused_bytes;
+            // New data stays in the state, so the log's segments are room only if they can move there.
+            if file == DataFile::State
+                || self.paths[0].is_none()
+                || unused.is_some_and(|it| it.can_release)
+            {
+                available += unused_bytes;
             }
         }
-        if missing < wanted_bytes {
-            RarePath::UnusedPagesReleased.reached();
-            return Ok(true);
+        let Some(space) = file_system::space(&self.directory)? else { return Ok(None) };
+        if self.reserve.last_refill != Refill::Refused {
+            available = available.saturating_add(space.free_bytes);
         }
-        let held = reserve.bytes()?;
-        let Some(file) = reserve.file.as_ref().filter(|_| held > kept_bytes) else {
-            return Ok(false);
+        // Once root has used its own blocks, the space that is released goes to those first.
+        self.root_bytes = if space.free_bytes > 0 {
+            space.root_bytes
+        } else {
+            self.root_bytes.max(space.root_bytes)
         };
-        file.resize(held.saturating_sub(missing).max(kept_bytes))?;
-        Ok(file.bytes()? < held)
+        available = available.saturating_sub(self.root_bytes - space.root_bytes);
+        let own = occupied.iter().sum::<u64>() + self.reserve.bytes();
+        let others = space.total_bytes.saturating_sub(space.free_bytes + space.root_bytes + own);
+        Ok(Some(Measured {
+            total: space.total_bytes,
+            free: space.free_bytes,
+            available,
+            margin: (space.total_bytes / limits::DISK_MARGIN_DIVISOR)
+                .min(tunable!(limits::DISK_MARGIN_BYTES)),
+            occupied,
+            in_use,
+            is_shared: others > space.total_bytes / VOLUME_DIVISOR,
+        }))
+    }
+
+    /// Brings the reserve's files to their size, as far as the free space allows. One margin of the reserve
+    /// stays outside them, for small files and the file system's own records.
+    pub fn refill(&mut self, measured: &Measured, tombstone_bytes: u64) -> io::Result<()> {
+        let Measured { total, free, margin, .. } = *measured;
+        let mut wanted = (limits::DISK_RESERVE_MARGINS - 1) * margin;
+        let nearly_full = (total / VOLUME_DIVISOR).max(2 * (wanted + tombstone_bytes));
+        if free.saturating_add(self.reserve.bytes()) <= nearly_full {
+            wanted += tombstone_bytes;
+        }
+        let smallest_file =
+            (margin / RESERVE_FILES_PER_MARGIN).next_multiple_of(file_system::PAGE_BYTES);
+        if self.reserve.last_refill == Refill::Refused {
+            // Only an attempt shows whether the file system allocates again.
+            wanted = wanted.max(self.reserve.bytes() + smallest_file);
+        }
+        self.reserve.refill(
+            wanted,
+            free.saturating_sub(margin / 2),
+            smallest_file.max(file_system::PAGE_BYTES),
+        )
+    }
+
+    /// Gives some space to the file system: an unused part of the log or the state, or else a file of the reserve, as
+    /// long as `kept_bytes` of the reserve stay. Returns the bytes, or 0 if nothing is left to give.
+    pub fn release(&mut self, kept_bytes: u64) -> io::Result<u64> {
+        for unused in self.unused.iter_mut().flatten() {
+            if let freed @ 1.. = unused.release()? {
+                RarePath::UnusedPagesReleased.reached();
+                return Ok(freed);
+            }
+        }
+        self.reserve.release(kept_bytes)
     }
 }

@@ -42,7 +42,7 @@ use self::index::{Gap, Index, Row};
 use self::layout::{Extent, FRAME_HEAD_BYTES, FileHeader, SECTOR_BYTES, frame_bytes};
 use self::record::Record;
 use self::segments::Segments;
-use crate::budget::{DataFile, DiskBudget, PageMap};
+use crate::budget::{DataFile, DiskBudget, Purpose};
 use crate::file::forget_cached;
 use crate::limits;
 use crate::{FileOpener, StorageError};
@@ -80,7 +80,6 @@ pub struct Log {
     header: FileHeader,
     segments: Segments,
     budget: DiskBudget,
-    page_map: Option<Arc<PageMap>>,
     meta: Meta,
     /// The sequence number of the last frame.
     sequence: u64,
@@ -143,8 +142,7 @@ impl Log {
         segment_bytes: u64,
     ) -> Result<(Self, LogState), StorageError> {
         let path = directory.join(FILE);
-        let (file, page_map) = budget
-            .open_data_file(opener, &path, DataFile::Log)
+        let file = budget.opener(opener, Purpose::Essential(DataFile::Log))(&path)
             .map_err(|error| StorageError::path(&path, error))?;
         if file.len().map_err(failed)? == 0 {
             let header = FileHeader { segment_bytes, salt: rand::random() };
@@ -162,7 +160,6 @@ impl Log {
             header: recovered.header,
             segments: recovered.segments,
             budget,
-            page_map,
             meta: recovered.meta,
             sequence: recovered.sequence,
             buffer: Vec::new(),
@@ -171,7 +168,7 @@ impl Log {
             corrected_bits: recovered.corrected_bits,
             last_write_time: Duration::ZERO,
         };
-        log.report_unused();
+        log.report_unused()?;
         let state = log.state();
         Ok((log, state))
     }
@@ -298,14 +295,11 @@ impl Log {
             None => self.grow(frame_bytes)?,
         };
         self.segments.begin(extent);
-        self.report_unused();
-        Ok(())
+        self.report_unused()
     }
 
-    fn report_unused(&self) {
-        if let Some(map) = &self.page_map {
-            self.segments.unused().for_each(|range| map.set_unused(range));
-        }
+    fn report_unused(&self) -> Result<(), StorageError> {
+        self.budget.set_free_segments(self.segments.end(), self.segments.unused()).map_err(failed)
     }
 
     /// Appends a segment to the file. Its header is written only after its zeros are durable, so a
@@ -356,11 +350,9 @@ impl Log {
         index.purge(through);
         drop(index);
         self.segments.release(Some(through));
-        self.report_unused();
-        match self.segments.cut() {
-            Some(end) => self.shared.file.set_len(end).map_err(failed),
-            None => Ok(()),
-        }
+        let end = self.segments.cut();
+        self.report_unused()?;
+        end.map_or(Ok(()), |end| self.shared.file.set_len(end).map_err(failed))
     }
 }
 

@@ -39,12 +39,13 @@ impl Segments {
         self.position
     }
 
-    /// The parts of the file that recovery does not need. It needs the head of every segment, and the seal.
-    pub fn unused(&self) -> impl Iterator<Item = Range<u64>> {
-        let free = self.free.iter().map(|extent| extent.offset + SECTOR_BYTES..extent.end());
-        let unwritten =
-            self.live.back().map(|last| self.position + SECTOR_BYTES..last.extent.end());
-        free.chain(unwritten).chain(std::iter::once(self.end..u64::MAX))
+    pub fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// The parts of the free segments that recovery does not need. It needs the head of every segment.
+    pub fn unused(&self) -> Vec<Range<u64>> {
+        self.free.iter().map(|extent| extent.offset + SECTOR_BYTES..extent.end()).collect()
     }
 
     /// Whether the current segment has room for a frame of this size.

@@ -31,14 +31,7 @@ impl State {
         let wanted = cache_bytes(&self.disk_usage, &self.cache_bounds);
         let next_step = self.cache_bytes.saturating_add(self.cache_bytes / 2);
         let is_due = wanted > self.cache_bytes && wanted >= next_step.min(*self.cache_bounds.end());
-        if !is_due || self.failure().is_some() {
-            return Ok(None);
-        }
-        // Under constant writes, the queue would never be empty.
-        if self.queue.has(Kind::Checkpoint) {
-            self.wait_until_written()?;
-        }
-        if !self.is_at_checkpoint || !self.queue.is_empty() || self.budget.pins().count() > 1 {
+        if !is_due || self.failure().is_some() || !self.is_only_at_checkpoint()? {
             return Ok(None);
         }
         self.between_batches(|state| {
@@ -50,5 +43,14 @@ impl State {
             retire(earlier, usage, Some(state.stored.clone()))
         })?;
         Ok(Some(wanted))
+    }
+
+    /// Whether the last transaction is a checkpoint, and no view reads an earlier one.
+    pub(super) fn is_only_at_checkpoint(&mut self) -> Result<bool, StorageError> {
+        // Under constant writes, the queue would never be empty.
+        if self.queue.has(Kind::Checkpoint) {
+            self.wait_until_written()?;
+        }
+        Ok(self.is_at_checkpoint && self.queue.is_empty() && self.budget.pins().count() <= 1)
     }
 }

@@ -31,6 +31,7 @@ mod derived;
 mod file_rows;
 mod file_writer;
 mod file_writes;
+mod free_pages;
 mod job_queue;
 mod layers;
 mod overlay;
@@ -68,9 +69,10 @@ pub use self::defragment::Defragmentation;
 use self::defragment::DirtyKeys;
 use self::derived::{DerivedTable, RowSet};
 use self::file_writer::{FileWriter, Write};
+use self::free_pages::Search;
 use self::job_queue::{JobQueue, Kind};
 pub use self::overlay::{Overlay, Savepoint, Writes};
-use self::pages::{DamageListener, free_list};
+use self::pages::DamageListener;
 pub use self::rebuild::Rebuild;
 use self::reclaim::Reclaim;
 use self::row_writer::Contents;
@@ -81,10 +83,14 @@ use self::size::{DiskUsage, Totals};
 use self::view::Stored;
 pub use self::view::{View, Views};
 use self::write_buffer::WriteBuffer;
-use crate::budget::DataFile;
+use crate::budget::{DataFile, Purpose};
 use crate::limits;
 use crate::tables::{TableId, TableKind, TableSpec};
 use crate::{AppliedId, AppliedState, DiskBudget, FileOpener, StateFormat, StorageError};
+
+/// The derived table of the keys that are not deleted. Their tombstones would take about its size. In a state
+/// without it, all derived tables count.
+const LIVE_KEYS: &str = "current";
 
 /// The single writer of the state.
 pub struct State {
@@ -119,6 +125,7 @@ pub struct State {
     /// Committed rows that are not in the file yet.
     buffer: WriteBuffer,
     reclaim: Reclaim,
+    last_search: Option<Search>,
     /// The size of the durable rows written since the last checkpoint.
     written_bytes: usize,
     disk_usage: DiskUsage,
@@ -188,7 +195,7 @@ impl State {
         let path: Arc<Path> = directory.join(FILE).into();
         let database = open_state(
             &path,
-            &free_list::opener(opener, &budget),
+            &budget.opener(opener, Purpose::Essential(DataFile::State)),
             cache_bytes(&DiskUsage::new(&path), &cache_bounds),
         )?;
         let file = database.pages().clone();
@@ -238,6 +245,7 @@ impl State {
             put: Totals::default(),
             buffer,
             reclaim: Reclaim::default(),
+            last_search: None,
             written_bytes: 0,
             disk_usage,
             views: Views::new(latest.clone()),
@@ -570,7 +578,9 @@ impl State {
 
     fn refresh(&mut self, applied_state: AppliedState) {
         self.latest = Arc::new(self.view_with(&self.derived, applied_state));
-        self.budget.set_index_bytes(self.latest.size().derived_bytes);
+        let live_keys = self.specs.iter().find(|spec| spec.name == LIVE_KEYS).map(|spec| spec.id);
+        let index = self.derived.iter().filter(|(id, _)| live_keys.is_none_or(|it| it == *id));
+        self.budget.set_tombstone_bytes(index.map(|(_, table)| table.rows.bytes()).sum());
     }
 
     /// A view of the committed state with these derived tables.

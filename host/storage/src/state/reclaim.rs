@@ -19,7 +19,7 @@ use super::file_writer::Write;
 use super::job_queue::Kind;
 use super::size::Totals;
 use super::{State, removals};
-use crate::budget::DataFile;
+use crate::budget::{DataFile, Level};
 use crate::{StorageError, Tables, limits};
 
 /// Removing a byte takes an eighth of a byte of work, so each byte that is put pays for removing two.
@@ -60,9 +60,10 @@ impl State {
 
     /// Whether a checkpoint would add to the disk's room, even if nothing was committed.
     pub fn has_pages_to_free(&self) -> bool {
-        let is_low = self.budget.is_low(DataFile::State);
+        let is_low = self.budget.level(DataFile::State) >= Level::Low;
         match self.unlisted_bytes() {
             _ if self.failure().is_some() => false,
+            _ if self.needs_search() && !self.is_at_checkpoint => true,
             Some(0) => false,
             Some(bytes) => is_low || bytes >= limits::REWRITTEN_BYTES,
             None => is_low,
@@ -70,7 +71,7 @@ impl State {
     }
 
     /// The pages that nothing reads, and that are not listed as free yet. `None` if that is unknown.
-    fn unlisted_bytes(&self) -> Option<u64> {
+    pub(super) fn unlisted_bytes(&self) -> Option<u64> {
         Some(self.budget.pins().unpinned_bytes() - self.reclaim.unpinned_at[0]?)
     }
 
@@ -120,14 +121,16 @@ impl State {
         if self.reclaim.repack_from.is_some() {
             return true;
         }
-        let Some(unlisted_bytes) = self.unlisted_bytes() else { return false };
-        let in_use_bytes = self.budget.in_use_bytes(DataFile::State).saturating_sub(unlisted_bytes);
+        if self.budget.level(DataFile::State) == Level::Normal || !self.knows_free_pages() {
+            return false;
+        }
+        let pinned_bytes = self.budget.pins().pinned_bytes();
+        let in_use_bytes = self.budget.in_use_bytes(DataFile::State).saturating_sub(pinned_bytes);
         let worth_bytes =
             (in_use_bytes / limits::REPACK_DIVISOR).max(self.budget.margin_bytes() / 4);
         // Some rows take more than estimated, and must not be repacked over and over.
         let has_freed = |before| self.budget.freed_bytes() - before >= worth_bytes;
-        self.budget.is_low(DataFile::State)
-            && in_use_bytes >= self.latest.size().packed_bytes() + worth_bytes
+        in_use_bytes >= self.latest.size().packed_bytes() + worth_bytes
             && self.reclaim.freed_at_repack.is_none_or(has_freed)
     }
 

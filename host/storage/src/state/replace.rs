@@ -12,11 +12,10 @@ use super::cache::cache_bytes;
 use super::catch_panic::{GuardedDatabase, guarded};
 use super::database::{FILE, META, failed, open_state, replace_from};
 use super::file_writer::Write;
-use super::pages::free_list;
 use super::size::DiskUsage;
 use super::view::Stored;
 use super::{Defragmentation, State, Usage, View, catalog};
-use crate::budget::{DataFile, Purpose};
+use crate::budget::{DataFile, Purpose, Work};
 use crate::file::sync_directory;
 use crate::limits;
 use crate::{StorageError, TableSpec};
@@ -65,7 +64,7 @@ impl State {
         }
         // The size of deleted rows is unknown until they are removed. The copy then fails when it runs out of room.
         if !self.has_removals() {
-            self.budget.check_copy(Purpose::Optional, self.latest.size().packed_bytes())?;
+            self.budget.check_copy(Work::AddData, self.latest.size().packed_bytes())?;
         }
         let opener = self.budget.opener(&self.opener, Purpose::Optional);
         let work = Defragmentation::new(&self.path, &opener, &self.specs, self.views())?;
@@ -140,7 +139,7 @@ impl State {
             .and_then(|()| sync_directory(&self.path))
             .map_err(|error| StorageError::path(&self.path, error))?;
         let cache_bytes = cache_bytes(&DiskUsage::new(&self.path), &self.cache_bounds);
-        let opener = free_list::opener(&self.opener, &self.budget);
+        let opener = self.budget.opener(&self.opener, Purpose::Essential(DataFile::State));
         let database = open_state(&self.path, &opener, cache_bytes).map_err(failed)?;
         // Damage that old views find in the old file no longer affects this state.
         self.database.pages().set_listener(None);

@@ -26,7 +26,7 @@ use crate::tables::{
     Checksum, ChecksumRequest, PastCount, TableId, TableKind, TableSpec, Tables, Visit, VisitValue,
     bounds, get_each,
 };
-use crate::{AppliedState, NoSpace, StorageError};
+use crate::{AppliedState, MustEnd, StorageError};
 
 /// A read transaction on the state file. All views until the next flush of the write buffer share
 /// it.
@@ -198,7 +198,7 @@ impl View {
 
     /// Fails once the disk needs the pages that this view keeps from being reused. Work that holds a view
     /// at a client's pace must then end.
-    pub fn check_pinned(&self) -> Result<(), NoSpace> {
+    pub fn check_pinned(&self) -> Result<(), MustEnd> {
         self.budget().check_pinned(self.stored.pin.bytes())
     }
 

@@ -1,4 +1,4 @@
-//! The budget knows the unused pages of real files, and releasing them loses nothing.
+//! The budget knows the free space in real files, and releasing it loses nothing.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +20,7 @@ type Rows = BTreeMap<u32, Vec<u8>>;
 fn directory_with_budget() -> (TempDir, DiskBudget) {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join(LOG), "").unwrap();
-    let budget = DiskBudget::open(directory.path(), &directory.path().join(LOG)).unwrap();
+    let budget = DiskBudget::open(directory.path(), None).unwrap();
     (directory, budget)
 }
 
@@ -82,6 +82,7 @@ impl Trial {
     fn settled_bytes(&mut self) -> (u64, u64) {
         self.state.persist().unwrap();
         self.state.persist().unwrap();
+        self.state.search().unwrap();
         let file_bytes = occupied_bytes(&self.directory.path().join(STATE)).unwrap();
         (self.state.budget().in_use_bytes(DataFile::State), file_bytes)
     }
@@ -128,12 +129,38 @@ fn released_pages_are_in_no_view_and_no_checkpoint() {
                 assert_holds(&recovered.view(), &durable);
             }
         }
-        releases += u32::from(trial.state.budget().release_all());
+        trial.state.search().unwrap();
+        if trial.random.random() {
+            releases += u32::from(trial.state.budget().release_all());
+        }
         assert_holds(&old.0, &old.1);
         assert_holds(&trial.state.view(), &trial.rows);
     }
     assert!(releases > 0, "no page was found free");
     assert!(reopened > 0, "the cache never grew");
+}
+
+#[test]
+fn reserve_is_made_of_whole_files_and_replaces_that_of_release_0_6() {
+    let (directory, _) = directory_with_budget();
+    let (single, files) = (directory.path().join("reserve"), directory.path().join("reserve.d"));
+    fs::write(&single, vec![1; 12 << 20]).unwrap();
+    let budget = DiskBudget::open(directory.path(), None).unwrap();
+    budget.maintain().unwrap();
+    assert!(budget.holds_reserve() && !single.exists());
+    assert!(occupied_bytes(&files).unwrap() >= 12 * MIB);
+    assert_eq!(fs::read_dir(files).unwrap().count(), 24);
+}
+
+#[test]
+fn old_view_must_end_once_the_files_reach_the_bound_of_the_quota() {
+    let (directory, _) = directory_with_budget();
+    let budget = DiskBudget::open(directory.path(), Some(MIB)).unwrap();
+    assert_eq!(budget.check_pinned(50 * MIB), Ok(()));
+    fs::write(directory.path().join(STATE), vec![1; 80 << 20]).unwrap();
+    budget.measure();
+    assert_eq!(budget.check_pinned(50 * MIB), Err(crate::MustEnd::AtBound));
+    assert_eq!(budget.check_pinned(MIB), Ok(()));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! [`Disk`], which knows what a power loss may leave of them. Their operations take time and can
 //! fail. All other files, and changes to directories, are durable at once.
 //!
-//! The disk has a size, against which the pages of those files and of the reserve file count.
+//! The disk has a size, against which the pages of those files and of the reserve count.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -238,14 +238,14 @@ impl Handle {
         Ok(())
     }
 
-    fn allocate(&self, bytes: Range<u64>) -> io::Result<()> {
+    fn occupy(&self, bytes: Range<u64>) -> io::Result<()> {
         let member = world().current_member().expect("only members write files");
         let pages = bytes.start / PAGE_BYTES..bytes.end.div_ceil(PAGE_BYTES);
         let added =
             pages.end - pages.start - self.stored.pages().range(pages.clone()).count() as u64;
         if added > 0 && added * PAGE_BYTES > member.disk.space().free_bytes {
             // A member without data may fail to create its files. Any other must go on.
-            if !member.directory().join("member/reserve").exists() {
+            if !member.directory().join("member/reserve.d").exists() {
                 member.disk.has_failed.set(true);
             }
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
@@ -275,10 +275,9 @@ impl Allocation for Handle {
         Ok(self.stored.pages().len() as u64 * PAGE_BYTES)
     }
 
-    fn resize(&self, bytes: u64) -> io::Result<()> {
+    fn allocate(&self, range: Range<u64>) -> io::Result<()> {
         self.check_alive()?;
-        self.deallocate(bytes..u64::MAX);
-        self.allocate(0..bytes)
+        self.occupy(range)
     }
 
     fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
@@ -311,7 +310,7 @@ impl SimulatedFile for Handle {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.begin(false)?;
-        self.allocate(offset..offset + data.len() as u64)?;
+        self.occupy(offset..offset + data.len() as u64)?;
         world().trace.record(offset, data);
         if self.kind == DataFile::Log && data.len() >= SECTOR {
             let member = world().current_member().expect("only members write files");

@@ -134,7 +134,7 @@ pub async fn member_restarts_without_a_free_byte(ctx: TestContext) -> Result<Ver
         member.kill();
         if round == 3 {
             // The directory of an earlier release has none.
-            std::fs::remove_file(member.data_directory.join("member/reserve"))?;
+            std::fs::remove_dir_all(member.data_directory.join("member/reserve.d"))?;
         }
         volumes[0].fill()?;
         member.start().await?;

@@ -129,6 +129,7 @@ impl MetricsBackend for NodeBackend {
             reserve_bytes: figures.map_or(0, |it| it.reserve_bytes),
             room_bytes: figures.map_or(0, |it| it.room_bytes),
             refuses_writes: self.write_room().is_full(),
+            lacks_reserve: !budget.holds_reserve(),
             used_bytes,
         }
     }

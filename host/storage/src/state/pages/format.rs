@@ -22,7 +22,7 @@ const VERSION: u8 = 3;
 const SECOND_SLOT_IS_PRIMARY: u8 = 1;
 const TWO_PHASE_COMMIT: u8 = 4;
 const SLOT_BYTES: usize = 128;
-pub const REGION_PAGES: u64 = 1 << 20;
+const REGION_PAGES: u64 = 1 << 20;
 /// A page has `PAGE_BYTES << order` bytes.
 const MAX_ORDER: u64 = 20;
 const LEAF: u8 = 1;
@@ -164,14 +164,6 @@ pub fn only_row(page: &[u8], checksum: u64, tree: Tree) -> Option<(&[u8], Range<
     Some((keys.get(0)?, values.start..values.end(0)?))
 }
 
-/// The keys and values in a verified page. A branch has none.
-pub fn rows(page: &[u8], tree: Tree) -> Option<Vec<(&[u8], &[u8])>> {
-    let &[LEAF, _, low, high] = page.first_chunk()? else { return Some(Vec::new()) };
-    let count = usize::from(u16::from_le_bytes([low, high]));
-    let (keys, values) = leaf_fields(page, tree, count)?;
-    (0..count).map(|n| Some((keys.get(n)?, values.get(n)?))).collect()
-}
-
 /// The keys and the values of a leaf with `count` rows.
 fn leaf_fields(page: &[u8], tree: Tree, count: usize) -> Option<(Fields<'_>, Fields<'_>)> {
     let value_ends = 4 + table(tree.key_bytes, count);
@@ -226,7 +218,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-pub fn u32_at(bytes: &[u8], at: usize) -> Option<usize> {
+fn u32_at(bytes: &[u8], at: usize) -> Option<usize> {
     Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize)
 }
 

@@ -13,7 +13,6 @@
 
 mod direct;
 pub(super) mod format;
-pub(super) mod free_list;
 
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};

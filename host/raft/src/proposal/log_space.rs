@@ -1,0 +1,70 @@
+//! Holds back proposals that the leader's log has no space for.
+//!
+//! A request that adds no data, such as a delete on the condition of a large value, needs no room. It still takes
+//! space in the log until the next purge, and a log that has used the whole reserve cannot write that purge.
+//!
+//! Invariant: small proposals never wait, so that a plain delete and a compaction always get through.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use instar_storage::DiskBudget;
+use instar_storage::budget::Work;
+
+use crate::types::Proposal;
+
+/// The limit on pending requests bounds the total of proposals up to this size.
+const SMALL_BYTES: u64 = 1 << 10;
+
+pub struct LogSpace {
+    budget: DiskBudget,
+    claimed_bytes: Arc<AtomicU64>,
+}
+
+/// The space of proposals that a measurement of the disk may not show yet.
+pub struct LogClaim {
+    claimed_bytes: Arc<AtomicU64>,
+    bytes: u64,
+}
+
+impl Drop for LogClaim {
+    fn drop(&mut self) {
+        self.claimed_bytes.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+fn bytes_of(proposal: &Proposal) -> u64 {
+    proposal.command.request.len() as u64
+}
+
+impl LogSpace {
+    pub fn new(budget: DiskBudget) -> Self {
+        Self { budget, claimed_bytes: Arc::default() }
+    }
+
+    /// Returns the proposals that fit, and those that must wait.
+    pub fn split(&self, batch: Vec<Proposal>) -> (Vec<Proposal>, Vec<Proposal>) {
+        let mut needed_bytes = self.claimed_bytes.load(Relaxed);
+        let total_bytes = needed_bytes + batch.iter().map(bytes_of).sum::<u64>();
+        if self.budget.room_bytes() >= total_bytes + self.budget.tight_bytes() {
+            return (batch, Vec::new());
+        }
+        self.budget.measure();
+        batch.into_iter().partition(|proposal| {
+            let bytes = bytes_of(proposal);
+            // A retry would reorder the commands of a term.
+            let must_go = bytes <= SMALL_BYTES || proposal.command.only_in_term != 0;
+            let fits = must_go || self.budget.check(Work::FreeSpace, needed_bytes + bytes).is_ok();
+            needed_bytes += if fits { bytes } else { 0 };
+            fits
+        })
+    }
+
+    /// Hold the claim until the proposals are applied or have failed.
+    pub fn claim(&self, proposals: &[Proposal]) -> LogClaim {
+        let bytes = proposals.iter().map(bytes_of).sum();
+        self.claimed_bytes.fetch_add(bytes, Relaxed);
+        LogClaim { claimed_bytes: self.claimed_bytes.clone(), bytes }
+    }
+}

@@ -1,0 +1,131 @@
+//! The arithmetic of the disk budget: how much of a volume each kind of work may use.
+//!
+//! Every decision about disk space follows from `Space::usable`. Each kind of work must leave a part of the
+//! reserve, and the work that frees space must leave the least.
+
+use crate::limits;
+
+/// What a member knows of one volume, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Space {
+    /// The free space, the reserve's files, and the unused parts of the log and the state. It is negative if writes
+    /// in flight may need more than that.
+    pub available: i64,
+    /// About what deleting every key adds to the state.
+    pub tombstones: i64,
+    /// See `limits::DISK_MARGIN_BYTES`.
+    pub margin: i64,
+}
+
+/// A kind of work that takes disk space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Work {
+    /// A write that grows the store, or a copy that can be made later. What it may use is the member's *room*.
+    AddData,
+    /// Entries that a follower takes while the cluster has room.
+    Follow,
+    /// A large request that adds no data, or entries for which a full cluster needs this follower.
+    FreeSpace,
+    /// Small entries in a full cluster, such as deletes, and a snapshot that replaces the state.
+    Recover,
+}
+
+/// How full a volume is. `docs/operations.md` has the same table for operators.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    Normal,
+    /// The room is less than a margin. The member frees what it can.
+    Low,
+    /// There is no room, so writes that add data are refused.
+    Full,
+    /// Half of the fixed reserve is used too, so a follower stops following.
+    Exhausted,
+}
+
+impl Space {
+    pub fn reserve(&self) -> i64 {
+        self.fixed_reserve() + self.tombstones
+    }
+
+    fn fixed_reserve(&self) -> i64 {
+        limits::DISK_RESERVE_MARGINS.cast_signed() * self.margin
+    }
+
+    /// The bytes that `work` may still take. Negative if that much must be freed first.
+    pub fn usable(&self, work: Work) -> i64 {
+        let kept = match work {
+            Work::AddData => self.reserve(),
+            Work::Follow => self.reserve() - self.fixed_reserve() / 2,
+            Work::FreeSpace => self.margin,
+            Work::Recover => self.margin / 4,
+        };
+        self.available - kept
+    }
+
+    pub fn level(&self) -> Level {
+        match self.usable(Work::AddData) {
+            room if room >= self.margin => Level::Normal,
+            1.. => Level::Low,
+            _ if self.usable(Work::Follow) > 0 => Level::Full,
+            _ => Level::Exhausted,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MARGIN: i64 = 16;
+
+    /// The function is linear between multiples of a quarter of the margin, so these cover all its cases.
+    fn all_spaces() -> impl Iterator<Item = Space> {
+        let with = |available| {
+            (0..=4 * MARGIN).map(move |tombstones| Space { available, tombstones, margin: MARGIN })
+        };
+        (-MARGIN..=10 * MARGIN).flat_map(with)
+    }
+
+    #[test]
+    fn work_that_frees_space_is_refused_last_and_no_work_takes_the_last_byte() {
+        for space in all_spaces() {
+            let order = [Work::AddData, Work::Follow, Work::FreeSpace, Work::Recover];
+            assert!(order.map(|work| space.usable(work)).is_sorted(), "{space:?}");
+            assert!(space.usable(Work::Recover) < space.available, "{space:?}");
+        }
+    }
+
+    #[test]
+    fn new_data_is_refused_only_within_the_reserve() {
+        for space in all_spaces() {
+            assert_eq!(
+                space.level() >= Level::Full,
+                space.available <= space.reserve(),
+                "{space:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn more_space_never_raises_the_level() {
+        for space in all_spaces() {
+            for more in [
+                Space { available: space.available + 1, ..space },
+                Space { tombstones: (space.tombstones - 1).max(0), ..space },
+            ] {
+                assert!(more.level() <= space.level(), "{space:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn deleting_every_key_changes_no_level_and_compacting_makes_room() {
+        let full = Space { available: 5 * MARGIN, tombstones: MARGIN, margin: MARGIN };
+        let deleted = Space { available: full.available - full.tombstones, tombstones: 0, ..full };
+        let compacted = Space { available: deleted.available + MARGIN, ..deleted };
+        assert_eq!(
+            [full, deleted, compacted].map(|it| it.level()),
+            [Level::Full, Level::Full, Level::Normal]
+        );
+    }
+}

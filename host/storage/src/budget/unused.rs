@@ -1,0 +1,77 @@
+//! The parts of the log or the state file that hold no data. They count as free space, and are returned to the
+//! file system when a write needs that.
+//!
+//! Invariant: a part leaves the list before anything is written to it. Its owner locks the list, so no hole can
+//! be punched in data.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+
+use instar_env::file::Allocation;
+
+use super::file_system::is_full;
+
+#[derive(Debug)]
+pub(super) struct Unused {
+    file: Box<dyn Allocation>,
+    /// The end of each part, by its start. Some are holes already.
+    parts: BTreeMap<u64, u64>,
+    /// The parts before this offset have not been released.
+    released_from: u64,
+    /// The length of the file when the list was made, and at most how much of the file holds data now.
+    length: u64,
+    in_use_bytes: u64,
+    /// False on a file system that cannot punch holes, such as NFS before 4.2.
+    pub can_release: bool,
+}
+
+impl Unused {
+    pub fn new(file: Box<dyn Allocation>) -> Self {
+        let parts = BTreeMap::new();
+        Self { file, parts, released_from: 0, length: 0, in_use_bytes: u64::MAX, can_release: true }
+    }
+
+    /// All of the first `length` bytes but these parts may hold data.
+    pub fn set(&mut self, length: u64, parts: Vec<Range<u64>>) {
+        self.parts = parts.into_iter().map(|part| (part.start, part.end)).collect();
+        self.in_use_bytes =
+            length.saturating_sub(self.parts.iter().map(|(start, end)| end - start).sum());
+        (self.length, self.released_from) = (length, u64::MAX);
+    }
+
+    pub fn note_write(&mut self, range: &Range<u64>) {
+        let mut added_bytes = range.end.saturating_sub(range.start.max(self.length));
+        while let Some((&start, &end)) =
+            self.parts.range(..range.end).next_back().filter(|(_, end)| **end > range.start)
+        {
+            self.parts.remove(&start);
+            added_bytes += end - start;
+        }
+        self.in_use_bytes = self.in_use_bytes.saturating_add(added_bytes);
+    }
+
+    /// The part of the space that the file occupies which holds no data.
+    pub fn bytes(&self, occupied_bytes: u64) -> u64 {
+        occupied_bytes.saturating_sub(self.in_use_bytes)
+    }
+
+    /// Returns a part to the file system, the last first, because those are reused last. Returns its space, or 0.
+    pub fn release(&mut self) -> io::Result<u64> {
+        let before = self.file.bytes()?;
+        while self.can_release
+            && let Some((&start, &end)) = self.parts.range(..self.released_from).next_back()
+        {
+            match self.file.punch_hole(start..end) {
+                Err(error) if error.kind() == ErrorKind::Unsupported => self.can_release = false,
+                // A hole can need a block for the file system's records.
+                Err(error) if is_full(&error) => break,
+                punched => self.released_from = punched.map(|()| start)?,
+            }
+            if let freed @ 1.. = before.saturating_sub(self.file.bytes()?) {
+                return Ok(freed);
+            }
+        }
+        Ok(0)
+    }
+}
