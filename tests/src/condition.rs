@@ -9,13 +9,14 @@ use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
 
-use crate::volume::Volume;
+use crate::volume::{FileSystem, Volume};
 
 /// `preload.c` resolves the names that end with this.
 pub const DOMAIN: &str = ".cluster.test";
@@ -42,13 +43,13 @@ pub enum Condition {
     /// The environment has names and values that are not UTF-8.
     ForeignBytes,
     /// Each member has a volume of this many MiB.
-    SmallVolume(u64),
+    SmallVolume(u64, FileSystem),
 }
 
 /// A condition, and the name by which the command line selects it.
 pub type Named = (&'static str, Condition);
 
-pub const ALL: [Named; 10] = [
+pub const ALL: [Named; 14] = [
     ("1-cpu", Condition::Cpus(1)),
     ("96-cpus", Condition::Cpus(96)),
     ("384-cpus", Condition::Cpus(384)),
@@ -58,7 +59,11 @@ pub const ALL: [Named; 10] = [
     ("distant", Condition::Distant(Duration::from_millis(100))),
     ("limited", Condition::Limited),
     ("foreign-bytes", Condition::ForeignBytes),
-    ("small-volume", Condition::SmallVolume(64)),
+    ("small-volume", Condition::SmallVolume(64, FileSystem::Tmpfs)),
+    ("ext4", Condition::SmallVolume(96, FileSystem::Ext4)),
+    ("ext4-user", Condition::SmallVolume(96, FileSystem::Ext4AsUser)),
+    ("xfs", Condition::SmallVolume(96, FileSystem::Xfs)),
+    ("btrfs", Condition::SmallVolume(96, FileSystem::Btrfs)),
 ];
 
 /// A condition in effect.
@@ -101,7 +106,7 @@ impl Condition {
 
     /// Whether `preload.c` makes this condition. The harness makes the others from outside.
     pub fn needs_preload(self) -> bool {
-        !matches!(self, Self::Distant(_) | Self::ForeignBytes | Self::SmallVolume(_))
+        !matches!(self, Self::Distant(_) | Self::ForeignBytes | Self::SmallVolume(..))
     }
 
     pub fn has_names(self) -> bool {
@@ -126,13 +131,27 @@ impl Host {
 
     /// The directory that has a member's data directory. That is not the mount point, so a case can move it.
     pub fn volume(&self, directory: &Path, name: &str, binary: &Path) -> PathBuf {
-        let Condition::SmallVolume(mib) = self.condition else { return directory.to_owned() };
+        let Condition::SmallVolume(mib, _) = self.condition else { return directory.to_owned() };
         let path = directory.join(format!("{name}.volume"));
         if !path.exists() {
             let extra = if binary.ends_with("etcd") { ETCD_EXTRA_MIB } else { 0 };
             self.volumes.lock().push(Volume::mount(&path, mib + extra));
         }
         path
+    }
+
+    /// The command that starts a member on this host.
+    pub fn command(&self, binary: &Path) -> Command {
+        if !matches!(self.condition, Condition::SmallVolume(_, FileSystem::Ext4AsUser)) {
+            return Command::new(binary);
+        }
+        // The user may still open the test's files.
+        let mut command = Command::new("setpriv");
+        command.args(["--reuid=65534", "--regid=65534", "--clear-groups"]);
+        command
+            .args(["--inh-caps=+dac_override,+fowner", "--ambient-caps=+dac_override,+fowner"])
+            .arg(binary);
+        command
     }
 
     /// The environment of a process on this host.
@@ -144,7 +163,7 @@ impl Host {
             Condition::SlowNames => vec![number("HOST_LOOKUP_MS", 1_200)],
             Condition::StaleNames => vec![number("HOST_STALE_MS", 3_000)],
             Condition::LateNames => vec![number("HOST_UNKNOWN_MS", 2_000)],
-            Condition::Distant(_) | Condition::SmallVolume(_) => Vec::new(),
+            Condition::Distant(_) | Condition::SmallVolume(..) => Vec::new(),
             Condition::Limited => {
                 vec![number("HOST_OPEN_FILES", 256), number("HOST_ADDRESS_BYTES", 32 << 30)]
             }

@@ -128,8 +128,8 @@ mod tests {
         assert_eq!(count("--quiet"), Some(3));
         assert_eq!(count("--under=1-cpu,distant"), Some(6));
         assert_eq!(count("--under=all --sample=7"), Some(condition::ALL.len()));
-        assert_eq!(count("--under=external --sample=7"), Some(3));
-        assert_eq!(count("--under=preloaded --sample=7"), Some(condition::ALL.len() - 3));
+        assert_eq!(count("--under=external --sample=7"), Some(7));
+        assert_eq!(count("--under=preloaded --sample=7"), Some(condition::ALL.len() - 7));
         assert_eq!(count("--under=water"), None);
     }
 }

@@ -178,9 +178,10 @@ impl Member {
         let log = File::options().create(true).append(true).open(&self.log_path);
         let log = log.with_context(|| format!("open {}", self.log_path.display()))?;
         self.log_start = usize::try_from(log.metadata()?.len())?;
-        let mut command = match &self.network_host {
-            Some(host) => host.command(&self.binary)?,
-            None => Command::new(&self.binary),
+        let mut command = match (&self.network_host, &self.host) {
+            (Some(host), _) => host.command(&self.binary)?,
+            (None, Some(host)) => host.command(&self.binary),
+            (None, None) => Command::new(&self.binary),
         };
         command.args(&self.flags).envs(Switch::variables()).stdin(Stdio::null());
         // These would set flags of both servers, or let a member reach a real bucket.

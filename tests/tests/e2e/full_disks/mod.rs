@@ -1,6 +1,8 @@
 //! Members on volumes that they, or other programs, fill.
 
+mod file_systems;
 mod random;
+mod way_out;
 
 use std::sync::LazyLock;
 
@@ -18,7 +20,12 @@ use tests::volume::Volume;
 use tests::wait::until;
 use tonic::{Code, Status};
 
+pub use self::file_systems::{on_btrfs, on_ext4, on_ext4_as_a_user, on_xfs};
 pub use self::random::{random_one_member, random_three_members, small_follower_keeps_its_reserve};
+pub use self::way_out::{
+    large_conditional_deletes_leave_the_way_out, member_with_little_room_sends_a_snapshot_slowly,
+    store_of_long_keys_has_room_after_one_compaction,
+};
 use crate::metrics::metric;
 use crate::raw;
 
@@ -27,7 +34,8 @@ const NEEDS_SPACE: &str = "MiB more free space";
 
 /// Starts a cluster with a volume of each size in MiB. `None` if mounting is not allowed.
 async fn start(ctx: &TestContext, sizes: &[u64]) -> Result<Option<(Cluster, Vec<Volume>)>> {
-    let mut cluster = ClusterSpec::new(ctx.subject, sizes.len(), &ctx.directory).prepare()?;
+    let mut cluster =
+        ClusterSpec::new(ctx.subject, sizes.len(), &ctx.directory).with_links().prepare()?;
     let members = cluster.members.iter().zip(sizes);
     match members.map(|(member, mib)| Volume::mount(&member.data_directory, *mib)).collect() {
         Ok(volumes) => {
@@ -54,7 +62,7 @@ pub fn is_refusal(status: &Status) -> bool {
 fn value(seed: u64, bytes: usize) -> String {
     const OFFSETS: u64 = 1_000_003;
     static TEXT: LazyLock<String> =
-        LazyLock::new(|| Alphanumeric.sample_string(&mut StdRng::seed_from_u64(0), 2 << 20));
+        LazyLock::new(|| Alphanumeric.sample_string(&mut StdRng::seed_from_u64(0), 3 << 20));
     TEXT[(seed % OFFSETS) as usize..][..bytes].to_owned()
 }
 
@@ -219,9 +227,25 @@ async fn stop_follower_and_delete(ctx: TestContext, moves_leader: bool) -> Resul
 pub async fn slow_backup_ends_before_the_disk_is_full(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     let Some((cluster, _volumes)) = start(&ctx, &[64]).await? else { return cannot_mount() };
+    overwrite_beside_a_backup(&cluster, 4, NEEDS_SPACE).await
+}
+
+pub async fn slow_backup_ends_at_the_bound_of_the_quota(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let spec = ClusterSpec::new(ctx.subject, 1, &ctx.directory);
+    let cluster = spec.flag("quota-backend-bytes", 40 << 20).start().await?;
+    overwrite_beside_a_backup(&cluster, 16, "three times --quota-backend-bytes").await
+}
+
+/// Each round overwrites 16 MB, while a backup is not read. That backup must then fail with this reason.
+async fn overwrite_beside_a_backup(
+    cluster: &Cluster,
+    rounds: u32,
+    reason: &str,
+) -> Result<Verdict> {
     let client = cluster.client(0);
     let mut backup = None;
-    for _ in 0..4 {
+    for _ in 0..rounds {
         for number in 0..80 {
             put_batch(&client, number).await?;
         }
@@ -235,7 +259,7 @@ pub async fn slow_backup_ends_before_the_disk_is_full(ctx: TestContext) -> Resul
     let mut backup = backup.context("no backup")?;
     loop {
         match backup.message().await {
-            Err(status) if status.message().contains(NEEDS_SPACE) => return Ok(Verdict::Passed),
+            Err(status) if status.message().contains(reason) => return Ok(Verdict::Passed),
             message => ensure!(message?.is_some(), "the backup has completed"),
         }
     }

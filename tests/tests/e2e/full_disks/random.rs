@@ -1,4 +1,4 @@
-//! Fills volumes of random sizes, while maintenance competes for them.
+//! Fills volumes of random sizes, while maintenance and another program compete for them.
 //!
 //! No member may exit, no acknowledged write may be lost, and deleting and compacting must bring writes back.
 
@@ -12,20 +12,24 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix, put_op, within};
-use tests::cluster::Cluster;
+use tests::cluster::{Cluster, Shape};
+use tests::condition::Condition;
 use tests::ctl::Ctl;
 use tests::needs_instar;
+use tests::volume::Volume;
 use tests::wait::{Wait, eventually};
 use tokio::task::JoinSet;
 use tonic::Streaming;
 
+use super::way_out::delete_on_large_conditions;
 use super::{cannot_mount, is_refusal, start, value};
 
 const ROUNDS: u64 = 2;
 const WRITERS: u64 = 6;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size of a value, and the number of them in a transaction.
-const SHAPES: [(usize, u64); 5] = [(150, 128), (400, 128), (3_000, 40), (50_000, 2), (900_000, 1)];
+const SHAPES: [(usize, u64); 6] =
+    [(150, 128), (400, 128), (3_000, 40), (50_000, 2), (900_000, 1), (1_500_000, 1)];
 
 #[derive(Debug, Clone, Copy)]
 enum Work {
@@ -35,35 +39,58 @@ enum Work {
     /// With several members, it then needs a snapshot, because tight disks keep little of the log.
     Restart,
     Migrate,
+    LargeDeletes,
+    /// Its keys must be gone by the end.
+    ShortLease,
+    /// Until the writes end.
+    SlowLink,
 }
 
+const ALL_WORK: [Work; 8] = [
+    Work::Compact,
+    Work::SlowBackup,
+    Work::Defragment,
+    Work::Restart,
+    Work::Migrate,
+    Work::LargeDeletes,
+    Work::ShortLease,
+    Work::SlowLink,
+];
+
 pub async fn random_one_member(ctx: TestContext) -> Result<Verdict> {
-    run(ctx, 1).await
+    run(&ctx, None, 1).await
 }
 
 pub async fn random_three_members(ctx: TestContext) -> Result<Verdict> {
-    run(ctx, 3).await
+    run(&ctx, None, 3).await
 }
 
-/// With this seed, large writes fill the leader's disk just as a smaller follower reaches its limit.
-pub async fn small_follower_keeps_its_reserve(mut ctx: TestContext) -> Result<Verdict> {
-    ctx.seed = 12_885_252_626_756_236_188;
-    run(ctx, 3).await
+/// Large writes fill the leader's disk just as a smaller follower reaches its limit.
+pub async fn small_follower_keeps_its_reserve(ctx: TestContext) -> Result<Verdict> {
+    run(&ctx, Some((vec![32, 60, 39], (900_000, 1))), 3).await
 }
 
-async fn run(ctx: TestContext, members: usize) -> Result<Verdict> {
+/// `fixed` has the sizes of the volumes in MiB and the shape of the writes, unless those are random.
+pub async fn run(
+    ctx: &TestContext,
+    fixed: Option<(Vec<u64>, (usize, u64))>,
+    members: usize,
+) -> Result<Verdict> {
     needs_instar!(ctx);
     let mut random = StdRng::seed_from_u64(ctx.seed);
-    let mut sizes = vec![random.random_range(32..64); members];
+    // The other file systems are larger than their free space, so the reserve has its full size.
+    let range = if Condition::current().is_some() { 64..96 } else { 32..64 };
+    let mut sizes = vec![random.random_range(range.clone()); members];
     if random.random() {
-        sizes.fill_with(|| random.random_range(32..64));
+        sizes.fill_with(|| random.random_range(range.clone()));
     }
-    let Some((mut cluster, _volumes)) = start(&ctx, &sizes).await? else { return cannot_mount() };
+    let (sizes, fixed_shape) = fixed.map_or((sizes, None), |(sizes, shape)| (sizes, Some(shape)));
+    let Some((mut cluster, volumes)) = start(ctx, &sizes).await? else { return cannot_mount() };
     let machine = ctx.directory.join("machine.wasm");
     std::fs::write(&machine, machines::KV_1_1)?;
     Ctl::instarctl()?.of(&cluster.members[0]).activate_machine(&machine).await?;
     for _ in 0..ROUNDS * ctx.scale {
-        let shape = *SHAPES.choose(&mut random).context("no shapes")?;
+        let shape = fixed_shape.unwrap_or(*SHAPES.choose(&mut random).context("no shapes")?);
         let clients = Vec::from_iter((0..members).map(|at| cluster.client(at)));
         let mut writers =
             JoinSet::from_iter((0..WRITERS).map(|it| write(clients.clone(), it, shape)));
@@ -71,9 +98,7 @@ async fn run(ctx: TestContext, members: usize) -> Result<Verdict> {
         let mut backups = Vec::new();
         while !writers.is_empty() {
             tokio::time::sleep(Duration::from_millis(random.random_range(0..400))).await;
-            let all =
-                [Work::Compact, Work::SlowBackup, Work::Defragment, Work::Restart, Work::Migrate];
-            let work = *all.choose(&mut random).context("no work")?;
+            let work = *ALL_WORK.choose(&mut random).context("no work")?;
             backups.extend(begin(work, &mut cluster, &mut random).await?);
             while let Some(written) = writers.try_join_next() {
                 acknowledged.extend(written??);
@@ -81,9 +106,18 @@ async fn run(ctx: TestContext, members: usize) -> Result<Verdict> {
         }
         ctx.note(format!("{sizes:?} MiB took {} values of {} bytes", acknowledged.len(), shape.0));
         ensure!(acknowledged.len() * shape.0 > 2 << 20, "too little was written");
+        cluster.shape_all(Shape::default())?;
+        let filled = if random.random() { &volumes[..] } else { &[] };
+        let fillers = filled.iter().map(Volume::keep_filling).collect::<Result<Vec<_>>>()?;
         eventually("no write is lost", async || check(&cluster, &acknowledged, shape.0).await)
             .await?;
         eventually("the keys are deleted", async || delete_and_compact(&cluster).await).await?;
+        eventually("the leases expire", async || {
+            let left = leader(&cluster).await?.range(prefix("leased/")).await?.count;
+            ensure!(left == 0, "{left} keys are left");
+            Ok(())
+        })
+        .await?;
         for member in &cluster.members {
             let client = member.client();
             // A read first: the member must also recover in an idle cluster.
@@ -92,6 +126,10 @@ async fn run(ctx: TestContext, members: usize) -> Result<Verdict> {
         }
         check_members(&mut cluster)?;
         cluster.wait_equal().await?;
+        for (filler, volume) in fillers.into_iter().zip(filled) {
+            filler.stop()?;
+            volume.free()?;
+        }
     }
     Ok(Verdict::Passed)
 }
@@ -180,6 +218,16 @@ async fn begin(
             // Long enough for a write to be refused.
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
+        Work::LargeDeletes => drop(tokio::spawn(delete_on_large_conditions(client, 8))),
+        Work::ShortLease => {
+            let lease = random.random_range(1..i64::MAX);
+            drop(tokio::spawn(async move {
+                client.grant(lease, 2).await?;
+                let (key, value) = (format!("leased/{lease}").into(), value(0, 50_000).into());
+                client.kv.put(pb::PutRequest { key, value, lease, ..Default::default() }).await
+            }));
+        }
+        Work::SlowLink => cluster.shape_member(at, Shape::throttled(4 << 20))?,
         Work::Migrate => drop(tokio::spawn(async move {
             client.machine().finalise(proto::instar::v1::FinaliseRequest::default()).await
         })),

@@ -1,0 +1,71 @@
+//! The ways out of a full disk need nothing that the full disk blocks.
+
+use anyhow::{Result, bail};
+use futures_util::future::join_all;
+use proto::etcdserverpb as pb;
+use tests::case::{TestContext, Verdict};
+use tests::client::{Client, put_op};
+use tests::cluster::Shape;
+use tests::needs_instar;
+
+use super::{
+    cannot_mount, delete_and_compact, is_refusal, put_batch, put_until_refused, start, value,
+};
+
+/// Sends deletes at once whose conditions name values of the largest size. Each may succeed or fail.
+pub async fn delete_on_large_conditions(client: Client, count: u64) {
+    let compare = pb::Compare {
+        target: pb::compare::CompareTarget::Value.into(),
+        key: "absent".into(),
+        target_union: Some(pb::compare::TargetUnion::Value(value(0, 1_500_000).into())),
+        ..Default::default()
+    };
+    let delete = pb::DeleteRangeRequest { key: "absent".into(), ..Default::default() };
+    let success =
+        vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(delete)) }];
+    let request = pb::TxnRequest { compare: vec![compare], success, failure: Vec::new() };
+    join_all((0..count).map(async |_| client.kv.clone().txn(request.clone()).await)).await;
+}
+
+pub async fn large_conditional_deletes_leave_the_way_out(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let Some((cluster, _volumes)) = start(&ctx, &[64]).await? else { return cannot_mount() };
+    let (member, client) = (&cluster.members[0], cluster.client(0));
+    put_until_refused(&client).await?;
+    join_all((0..4).map(|_| delete_on_large_conditions(cluster.client(0), 12))).await;
+    delete_and_compact(&client, "0/").await?;
+    member.retry_until_ok(async || client.put("k", "v").await).await?;
+    anyhow::ensure!(!member.log().contains("the reserve is used up"));
+    Ok(Verdict::Passed)
+}
+
+/// The compaction keeps the tombstones of its own revision, which are as large as the rows were.
+pub async fn store_of_long_keys_has_room_after_one_compaction(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let Some((cluster, _volumes)) = start(&ctx, &[32]).await? else { return cannot_mount() };
+    let client = cluster.client(0);
+    for number in 0..1_000 {
+        let put = |key: u64| put_op(&format!("index/{}", value(number * 128 + key, 400)), "");
+        match client.txn_of((0..128).map(put).collect()).await {
+            Err(status) if is_refusal(&status) => {
+                delete_and_compact(&client, "index/").await?;
+                cluster.members[0].retry_until_ok(async || put_batch(&client, 0).await).await?;
+                return Ok(Verdict::Passed);
+            }
+            put => _ = put?,
+        }
+    }
+    bail!("no write was refused")
+}
+
+/// That is how a cluster moves to larger volumes.
+pub async fn member_with_little_room_sends_a_snapshot_slowly(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let Some((mut cluster, _volumes)) = start(&ctx, &[96]).await? else { return cannot_mount() };
+    put_until_refused(&cluster.client(0)).await?;
+    let added = cluster.add(0, true).await?;
+    cluster.shape_all(Shape::throttled(8 << 20))?;
+    cluster.members[added].start().await?;
+    cluster.wait_equal().await?;
+    Ok(Verdict::Passed)
+}
