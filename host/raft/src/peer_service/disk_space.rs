@@ -114,8 +114,9 @@ fn check(arrival: &Arrival, log: &LogStore, status: &MemberStatus) -> Result<(),
     let (work, needed_bytes) = match status.room.bytes() {
         // A cluster without room only frees space, and may need this member for that.
         0 if bytes <= limits::DISK_SMALL_WRITE_BYTES => (Work::Recover, bytes),
-        0 if is_awaited => (Work::FreeSpace, COPIES_PER_WRITE * (bytes + unapplied)),
-        _ => (Work::Follow, COPIES_PER_WRITE * (bytes + unapplied)),
+        // The log is purged as the state grows, so one copy is enough.
+        0 if is_awaited => (Work::CompleteQuorum, bytes + unapplied),
+        _ => (Work::Append, COPIES_PER_WRITE * (bytes + unapplied)),
     };
     // The operator should restore the reserve too.
     budget

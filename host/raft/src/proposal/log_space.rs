@@ -1,16 +1,19 @@
-//! Holds back proposals that the leader's log has no space for.
+//! Holds back proposals that the logs have no space for.
 //!
 //! A request that adds no data, such as a delete on the condition of a large value, needs no room. It still takes
 //! space in the log until the next purge, and a log that has used the whole reserve cannot write that purge.
 //!
-//! Invariant: small proposals never wait, so that a plain delete and a compaction always get through.
+//! Invariants:
+//! - Small proposals never wait, so that a plain delete and a compaction always get through.
+//! - Beyond the cluster's room, large proposals go one at a time. A follower could refuse several at once, and
+//!   no later entry would then commit.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use instar_storage::DiskBudget;
-use instar_storage::budget::Work;
+use instar_storage::budget::{COPIES_PER_WRITE, Work};
 
 use crate::types::Proposal;
 
@@ -43,11 +46,11 @@ impl LogSpace {
         Self { budget, claimed_bytes: Arc::default() }
     }
 
-    /// Returns the proposals that fit, and those that must wait.
-    pub fn split(&self, batch: Vec<Proposal>) -> (Vec<Proposal>, Vec<Proposal>) {
+    /// Returns the proposals that fit, and those that must wait. `room_bytes` is that of the cluster.
+    pub fn split(&self, batch: Vec<Proposal>, room_bytes: u64) -> (Vec<Proposal>, Vec<Proposal>) {
         let mut needed_bytes = self.claimed_bytes.load(Relaxed);
         let total_bytes = needed_bytes + batch.iter().map(bytes_of).sum::<u64>();
-        if self.budget.room_bytes() >= total_bytes + self.budget.tight_bytes() {
+        if room_bytes >= COPIES_PER_WRITE * total_bytes + self.budget.tight_bytes() {
             return (batch, Vec::new());
         }
         self.budget.measure();
@@ -55,7 +58,10 @@ impl LogSpace {
             let bytes = bytes_of(proposal);
             // A retry would reorder the commands of a term.
             let must_go = bytes <= SMALL_BYTES || proposal.command.only_in_term != 0;
-            let fits = must_go || self.budget.check(Work::FreeSpace, needed_bytes + bytes).is_ok();
+            let is_alone = needed_bytes <= self.budget.margin_bytes() / 8;
+            let fits = must_go
+                || (is_alone || COPIES_PER_WRITE * (needed_bytes + bytes) <= room_bytes)
+                    && self.budget.check(Work::Append, needed_bytes + bytes).is_ok();
             needed_bytes += if fits { bytes } else { 0 };
             fits
         })

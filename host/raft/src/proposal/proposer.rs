@@ -152,7 +152,7 @@ impl<R: Send + 'static> Proposer<R> {
             return batch;
         };
         if leader_id == self.peers.own_id() && self.raft.is_leader() {
-            let (fitting, waiting) = self.log_space.split(batch);
+            let (fitting, waiting) = self.log_space.split(batch, self.status.room.bytes());
             self.propose(fitting, in_flight, failures).await;
             return waiting;
         }

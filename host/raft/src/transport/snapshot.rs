@@ -283,7 +283,7 @@ mod tests {
         }
         drop(chunks);
         let identity = Identity { cluster_id: 1, member_id: 1, incarnation: [0; 16] };
-        let budget = DataDir::open(directory.path(), identity).and_then(|it| it.new_budget());
+        let budget = DataDir::open(directory.path(), identity).and_then(|it| it.new_budget(None));
         let state = build_state(&path, &budget.expect("a budget"), queue, announced)?;
         State::replace_with_received(directory.path(), &path)?;
         let (built, mut again) = (State::open(directory.path(), &files(), &[])?, Vec::new());

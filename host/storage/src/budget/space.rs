@@ -22,10 +22,10 @@ pub(super) struct Space {
 pub enum Work {
     /// A write that grows the store, or a copy that can be made later. What it may use is the member's *room*.
     AddData,
-    /// Entries that a follower takes while the cluster has room.
-    Follow,
-    /// A large request that adds no data, or entries for which a full cluster needs this follower.
-    FreeSpace,
+    /// Large entries of the log, whether or not they add data.
+    Append,
+    /// Entries that a full cluster cannot commit without this follower.
+    CompleteQuorum,
     /// Small entries in a full cluster, such as deletes, and a snapshot that replaces the state.
     Recover,
 }
@@ -55,8 +55,8 @@ impl Space {
     pub fn usable(&self, work: Work) -> i64 {
         let kept = match work {
             Work::AddData => self.reserve(),
-            Work::Follow => self.reserve() - self.fixed_reserve() / 2,
-            Work::FreeSpace => self.margin,
+            Work::Append => self.reserve() - self.fixed_reserve() / 2,
+            Work::CompleteQuorum => self.margin,
             Work::Recover => self.margin / 4,
         };
         self.available - kept
@@ -66,7 +66,7 @@ impl Space {
         match self.usable(Work::AddData) {
             room if room >= self.margin => Level::Normal,
             1.. => Level::Low,
-            _ if self.usable(Work::Follow) > 0 => Level::Full,
+            _ if self.usable(Work::Append) > 0 => Level::Full,
             _ => Level::Exhausted,
         }
     }
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn work_that_frees_space_is_refused_last_and_no_work_takes_the_last_byte() {
         for space in all_spaces() {
-            let order = [Work::AddData, Work::Follow, Work::FreeSpace, Work::Recover];
+            let order = [Work::AddData, Work::Append, Work::CompleteQuorum, Work::Recover];
             assert!(order.map(|work| space.usable(work)).is_sorted(), "{space:?}");
             assert!(space.usable(Work::Recover) < space.available, "{space:?}");
         }

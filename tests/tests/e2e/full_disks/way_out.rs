@@ -1,12 +1,13 @@
 //! The ways out of a full disk need nothing that the full disk blocks.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use futures_util::future::join_all;
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, put_op};
 use tests::cluster::Shape;
 use tests::needs_instar;
+use tests::wait::eventually;
 
 use super::{
     cannot_mount, delete_and_compact, is_refusal, put_batch, put_until_refused, start, value,
@@ -35,7 +36,7 @@ pub async fn large_conditional_deletes_leave_the_way_out(ctx: TestContext) -> Re
     join_all((0..4).map(|_| delete_on_large_conditions(cluster.client(0), 12))).await;
     delete_and_compact(&client, "0/").await?;
     member.retry_until_ok(async || client.put("k", "v").await).await?;
-    anyhow::ensure!(!member.log().contains("the reserve is used up"));
+    ensure!(!member.log().contains("the reserve is used up"));
     Ok(Verdict::Passed)
 }
 
@@ -62,10 +63,15 @@ pub async fn store_of_long_keys_has_room_after_one_compaction(ctx: TestContext) 
 pub async fn member_with_little_room_sends_a_snapshot_slowly(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     let Some((mut cluster, _volumes)) = start(&ctx, &[96]).await? else { return cannot_mount() };
-    put_until_refused(&cluster.client(0)).await?;
+    let batches = put_until_refused(&cluster.client(0)).await?;
     let added = cluster.add(0, true).await?;
     cluster.shape_all(Shape::throttled(8 << 20))?;
-    cluster.members[added].start().await?;
-    cluster.wait_equal().await?;
+    cluster.members[added].spawn()?;
+    let (learner, key) = (&cluster.members[added], format!("0/{}/0", batches - 1));
+    eventually("the learner has the data", async || {
+        ensure!(learner.client().get_serializable(&key).await?.count == 1, "{key} is missing");
+        Ok(())
+    })
+    .await?;
     Ok(Verdict::Passed)
 }
