@@ -76,6 +76,8 @@ causes! {
     NoQuorum ["no quorum: *"];
     WaitsForMembers ["waiting *"];
     MembersMissing ["Start the missing members*"];
+    /// A peer answers, but has lost its data or never had any.
+    NotJoined ["it has not joined the cluster yet"];
     NoLeader ["*RAFT NO LEADER*"];
     TlsRequired ["*to an HTTPS server*"];
     ArchiveEmpty ["*the archive has no objects; check the URL and --cluster"];

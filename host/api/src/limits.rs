@@ -30,6 +30,8 @@ pub const GATEWAY_WINDOW_BYTES: u32 = 16 << 20;
 pub const GATEWAY_JSON_FACTOR: usize = 4;
 /// Lines of a streaming response that are queued for an HTTP client.
 pub const GATEWAY_LINES: usize = 4;
+/// How long a gateway call's response waits for the end of a body whose request is complete.
+pub const GATEWAY_BODY_REST: Duration = Duration::from_secs(1);
 /// Unsent bytes in a client's socket (`TCP_NOTSENT_LOWAT`). The rest waits in HTTP/2, where a watch
 /// event can overtake a list. Without a limit the kernel queues up to 4 MiB ahead of the event.
 pub const UNSENT_SOCKET_BYTES: u32 = 128 << 10;

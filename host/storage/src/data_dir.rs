@@ -368,7 +368,7 @@ impl DataDir {
 
     /// A budget for the log and the state. Call it after `claim_log`.
     pub fn new_budget(&self, quota_bytes: Option<u64>) -> Result<DiskBudget, DataDirError> {
-        DiskBudget::open(&self.member, quota_bytes)
+        DiskBudget::open(self.member.join(STATE), &self.member.join(LOG), quota_bytes)
             .map_err(|error| DataDirError::Io { path: self.member.clone(), error })
     }
 

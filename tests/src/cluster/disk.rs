@@ -108,7 +108,7 @@ impl Member {
         Ok(())
     }
 
-    /// Every file in the data directory, sorted.
+    /// Every file in the data directory, sorted. Those of the reserve have no content, and are left out.
     pub fn files(&self) -> Result<Vec<PathBuf>> {
         let (mut files, mut open) = (Vec::new(), vec![self.data_directory.clone()]);
         while let Some(directory) = open.pop() {
@@ -119,7 +119,11 @@ impl Member {
             };
             for entry in entries {
                 let path = entry?.path();
-                if path.is_dir() { open.push(path) } else { files.push(path) }
+                if !path.is_dir() {
+                    files.push(path);
+                } else if !path.ends_with("reserve.d") {
+                    open.push(path);
+                }
             }
         }
         files.sort();

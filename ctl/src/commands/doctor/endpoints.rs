@@ -14,7 +14,7 @@ use super::{clock, disk_space, finding, take_over};
 use crate::client::Client;
 use crate::commands::cluster::endpoint;
 use crate::commands::rpc;
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::probe::{self, Fault};
 use crate::settings::{Settings, authority};
 use crate::{go, http_client};
@@ -101,6 +101,15 @@ pub async fn explain(
         return problem(summary, advice);
     }
     let Some(fault) = fault else {
+        if why.cause == Cause::Deadline
+            && let Some(reason) =
+                waiting::lack_of_readiness(servers.settings, address, PROBE_TIMEOUT).await
+        {
+            return problem(
+                format!("{address} is not ready: {reason}"),
+                "see its log, and run `doctor` on the other members",
+            );
+        }
         let advice = match why.hint.as_str() {
             "" => "check --user, and that the member is not a learner; otherwise see its log",
             hint => hint,

@@ -122,10 +122,13 @@ async fn report_endpoints(
 
 /// Whether a majority of the voters answers this host, whatever they say of each other.
 fn has_running_majority(endpoints: &[Endpoint<'_>], view: &View) -> bool {
+    let waits = Vec::from_iter(endpoints.iter().flat_map(|endpoint| &endpoint.waiting));
+    if waits.iter().any(|waiting| waiting.members_without_data() == waiting.missed_members()) {
+        return false;
+    }
     if view.cluster.members.is_empty() {
         // Members that have never had a quorum list no members. Each names those that it misses, which
         // are at most all other voters.
-        let waits = Vec::from_iter(endpoints.iter().flat_map(|endpoint| &endpoint.waiting));
         let missed = waits.iter().map(|waiting| waiting.missed_members()).max().unwrap_or(0);
         return waits.len() > missed.div_ceil(2).max(1);
     }

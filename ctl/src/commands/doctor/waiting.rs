@@ -30,6 +30,14 @@ impl Waiting {
         self.reason.split("), ").count()
     }
 
+    /// How many of those answer it, and have no data. They run, but a better network would not help.
+    pub fn members_without_data(&self) -> usize {
+        self.reason
+            .split(['(', ')'])
+            .filter(|error| Cause::of_text(error) == Cause::NotJoined)
+            .count()
+    }
+
     /// Whether it takes the others for dead, rather than for members of another cluster.
     pub fn awaits_missing_members(&self) -> bool {
         self.lacks_quorum() && Cause::of_text(&self.advice) == Cause::MembersMissing
@@ -70,6 +78,16 @@ pub enum Others {
 /// `None` if the endpoint does not say that it waits. The other checks report why it is unreachable.
 pub async fn ask(settings: &Settings, address: &str, timeout: Duration) -> Option<Waiting> {
     parse(readiness(settings, address, timeout).await?.body())
+}
+
+/// Why a member that waits for nobody is not ready, such as a full disk. That needs no login.
+pub async fn lack_of_readiness(
+    settings: &Settings,
+    address: &str,
+    timeout: Duration,
+) -> Option<String> {
+    let response = readiness(settings, address, timeout).await?;
+    Some(response.body().lines().find_map(|line| line.strip_prefix(FAILED))?.to_owned())
 }
 
 /// Whether the member serves a linearizable read in time.

@@ -34,16 +34,19 @@ pub(crate) async fn health<C: KvBackend + StatusBackend>(
     // reports why.
     let alarms = status.alarms.iter().filter(|alarm| alarm.kind != AlarmKind::Stalled);
     let alarm = { alarms }.find(|alarm| !query.has("exclude", alarm.kind.name()));
+    // Such a member may also lack room or report no leader, but that is not the cause.
+    let stops_requests =
+        !status.serving.stores_entries() || status.serving == ServingState::CannotCommit;
     let reason = if let Some(alarm) = alarm {
         format!("ALARM {}", alarm.kind.name())
+    } else if let Some(fault) = status.error.clone().filter(|_| stops_requests && !is_excluded) {
+        fault
     } else if let Some(shortage) = service.backend.write_room().shortage()
         && !excludes_space
     {
         shortage
     } else if !serializable && status.raft_status.leader == 0 {
-        // A member that cannot follow its leader reports none, and knows the real reason.
-        let fault = status.error.filter(|_| !status.serving.stores_entries());
-        fault.unwrap_or_else(|| "RAFT NO LEADER".to_owned())
+        "RAFT NO LEADER".to_owned()
     } else {
         match read(service, serializable).await {
             Ok(()) => status.error.filter(|_| !is_excluded).unwrap_or_default(),

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::time::{Duration, Instant};
 
 use instar_storage::DiskBudget;
-use instar_storage::budget::{COPIES_PER_WRITE, UNLIMITED_BYTES, Work};
+use instar_storage::budget::{COPIES_PER_WRITE, DataFile, UNLIMITED_BYTES, Work};
 
 use super::leader::LeaderStatus;
 use super::members::MembershipStatus;
@@ -182,6 +182,9 @@ impl WriteRoom {
             None
         };
         match (own, self.is_full()) {
+            (Some(own), true) if self.budget.room_for(DataFile::State) > 0 => Some(format!(
+                "{own}; writes that add data are refused until space is freed on the disk of the log"
+            )),
             (Some(own), true) => Some(format!("{own}; {REFUSED}")),
             (Some(own), false) => {
                 Some(format!("{own}; this member falls behind once its reserve is used"))

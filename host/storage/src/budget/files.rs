@@ -19,9 +19,10 @@ use redb::StorageBackend;
 use super::file_system::{self, PAGE_BYTES, is_full};
 use super::{DiskBudget, Work, signed};
 use crate::FileOpener;
-use crate::data_dir::STATE;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Released beyond the size of a write, for the file system's own records and for the next writes.
+const EXTRA_BYTES: u64 = 64 << 10;
 
 /// The two files that a member cannot do without.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +49,7 @@ impl DiskBudget {
         Arc::new(move |path| {
             let file = opener(path)?;
             let Some(account) = budget.account(DataFile::State) else { return Ok(file) };
-            let state_number = path.ends_with(STATE).then(|| {
+            let state_number = (path.file_name() == budget.0.state_path.file_name()).then(|| {
                 *account.volume.lock().free_pages() = None;
                 budget.0.state_files.fetch_add(1, Relaxed) + 1
             });
@@ -89,7 +90,7 @@ impl DiskBudget {
                 Err(error) if is_full(&error) => {
                     // Another program may just have filled the disk, and new writes must stop now.
                     self.measure();
-                    let freed = account.volume.lock().release(kept_bytes)?;
+                    let freed = account.volume.lock().release(bytes + EXTRA_BYTES, kept_bytes)?;
                     if freed == 0 {
                         return Err(error);
                     }
@@ -102,10 +103,7 @@ impl DiskBudget {
 
     #[cfg(test)]
     pub(crate) fn release_all(&self) -> bool {
-        std::iter::repeat_with(|| self.0.accounts[0].volume.lock().release(u64::MAX).unwrap())
-            .take_while(|it| *it > 0)
-            .count()
-            > 0
+        self.0.accounts[0].volume.lock().release(u64::MAX, u64::MAX).unwrap() > 0
     }
 }
 

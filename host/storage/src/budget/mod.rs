@@ -35,7 +35,6 @@ pub(crate) use self::reserve::{RESERVE, delete_reserve};
 use self::space::Space;
 pub use self::space::{Level, Work};
 use self::volume::{Measured, Volume};
-use crate::data_dir::{LOG, STATE};
 use crate::{MustEnd, NoSpace, limits};
 
 /// The room of a volume without a size. Sums of it do not overflow.
@@ -51,6 +50,7 @@ pub struct DiskBudget(Arc<Inner>);
 struct Inner {
     /// That of the state first, and that of the log last. They may be one.
     accounts: Vec<Account>,
+    state_path: PathBuf,
     /// `--quota-backend-bytes`, unless the quota is disabled.
     quota_bytes: Option<u64>,
     /// What was put in the state since the start, and the part of that which is on disk.
@@ -106,10 +106,15 @@ pub struct Figures {
 }
 
 impl DiskBudget {
-    /// The budget for the files in `member`, whose log may link to another volume.
-    pub(crate) fn open(member: &Path, quota_bytes: Option<u64>) -> io::Result<Self> {
-        let (reserve, state) = (member.join(RESERVE), Some(member.join(STATE)));
-        let log = fs::canonicalize(member.join(LOG))?;
+    /// The budget for a state file and a log, which may link to another volume.
+    pub(crate) fn open(
+        state_path: PathBuf,
+        log: &Path,
+        quota_bytes: Option<u64>,
+    ) -> io::Result<Self> {
+        let member = state_path.parent().unwrap_or(&state_path);
+        let (reserve, state) = (member.join(RESERVE), Some(state_path.clone()));
+        let log = fs::canonicalize(log)?;
         // On overlayfs, a file can have another device than its directory.
         let accounts =
             if fs::metadata(log.parent().unwrap_or(member))?.dev() == fs::metadata(member)?.dev() {
@@ -120,7 +125,8 @@ impl DiskBudget {
                     Account::open(log.with_extension(RESERVE), [None, Some(log)])?,
                 ]
             };
-        let budget = Self(Arc::new(Inner { accounts, quota_bytes, ..Inner::default() }));
+        let budget =
+            Self(Arc::new(Inner { accounts, state_path, quota_bytes, ..Inner::default() }));
         budget.measure();
         Ok(budget)
     }
@@ -257,7 +263,7 @@ impl DiskBudget {
         self.check_copy(Work::AddData, bytes)?;
         let Some(account) = self.account(DataFile::State) else { return Ok(()) };
         while free_bytes(&account.directory)?.is_some_and(|free| free < bytes)
-            && account.volume.lock().release(u64::MAX)? > 0
+            && account.volume.lock().release(bytes, u64::MAX)? > 0
         {}
         Ok(())
     }
@@ -348,7 +354,7 @@ impl DiskBudget {
     pub(crate) fn set_free_pages(&self, length: u64, mut parts: Vec<Range<u64>>) -> io::Result<()> {
         let Some(account) = self.account(DataFile::State) else { return Ok(()) };
         // The file may be longer than redb knows (`keeps_space`).
-        let end = fs::metadata(account.directory.join(STATE))?.len().max(length);
+        let end = fs::metadata(&self.0.state_path)?.len().max(length);
         let step = self.margin_bytes() / 4;
         parts
             .extend((length..end).step_by(step as usize).map(|start| start..end.min(start + step)));

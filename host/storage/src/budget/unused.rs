@@ -35,6 +35,10 @@ impl Unused {
     /// All of the first `length` bytes but these parts may hold data.
     pub fn set(&mut self, length: u64, parts: Vec<Range<u64>>) {
         self.parts = parts.into_iter().map(|part| (part.start, part.end)).collect();
+        assert!(
+            self.parts.iter().flat_map(|(start, end)| [start, end]).is_sorted(),
+            "unused parts overlap"
+        );
         self.in_use_bytes =
             length.saturating_sub(self.parts.iter().map(|(start, end)| end - start).sum());
         (self.length, self.released_from) = (length, u64::MAX);
@@ -56,10 +60,12 @@ impl Unused {
         occupied_bytes.saturating_sub(self.in_use_bytes)
     }
 
-    /// Returns a part to the file system, the last first, because those are reused last. Returns its space, or 0.
-    pub fn release(&mut self) -> io::Result<u64> {
-        let before = self.file.bytes()?;
+    /// Returns about `wanted_bytes` to the file system, or what there is. The last parts go first, because those
+    /// are reused last.
+    pub fn release(&mut self, wanted_bytes: u64) -> io::Result<u64> {
+        let (before, mut freed) = (self.file.bytes()?, 0);
         while self.can_release
+            && freed < wanted_bytes
             && let Some((&start, &end)) = self.parts.range(..self.released_from).next_back()
         {
             match self.file.punch_hole(start..end) {
@@ -68,10 +74,8 @@ impl Unused {
                 Err(error) if is_full(&error) => break,
                 punched => self.released_from = punched.map(|()| start)?,
             }
-            if let freed @ 1.. = before.saturating_sub(self.file.bytes()?) {
-                return Ok(freed);
-            }
+            freed = before.saturating_sub(self.file.bytes()?);
         }
-        Ok(0)
+        Ok(freed)
     }
 }

@@ -148,9 +148,9 @@ impl Volume {
 
     /// Gives some space to the file system: an unused part of the log or the state, or else a file of the reserve, as
     /// long as `kept_bytes` of the reserve stay. Returns the bytes, or 0 if nothing is left to give.
-    pub fn release(&mut self, kept_bytes: u64) -> io::Result<u64> {
+    pub fn release(&mut self, wanted_bytes: u64, kept_bytes: u64) -> io::Result<u64> {
         for unused in self.unused.iter_mut().flatten() {
-            if let freed @ 1.. = unused.release()? {
+            if let freed @ 1.. = unused.release(wanted_bytes)? {
                 RarePath::UnusedPagesReleased.reached();
                 return Ok(freed);
             }

@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,10 +26,9 @@ use crate::budget::{DataFile, Level};
 
 const PAUSE_FACTOR: u32 = 8;
 const DISK_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// Free pages are found in runs of this size. redb itself fills the shorter runs first.
-const RUN_BYTES: u64 = 64 << 10;
-/// A row that takes one run.
-static ROW: [u8; 3 * RUN_BYTES as usize / 4] = [0; _];
+/// A row that takes 64 KiB of adjacent pages, and one that takes a single page.
+static LARGE_ROW: [u8; 48 << 10] = [0x5a; _];
+const SMALL_ROW_BYTES: usize = 3 << 10;
 
 /// The last search.
 pub(super) struct Search {
@@ -83,8 +83,10 @@ impl State {
         let started = Instant::now();
         self.unless_failed(|state| {
             let file = state.database.pages();
-            let runs = free_runs(file)?.into_iter().map(|offset| offset..offset + RUN_BYTES);
-            state.budget.set_free_pages(file.len().map_err(failed)?, runs.collect()).map_err(failed)
+            state
+                .budget
+                .set_free_pages(file.len().map_err(failed)?, free_pages(file)?)
+                .map_err(failed)
         })?;
         self.last_search = Some(Search {
             changed_bytes: self.changed_bytes(),
@@ -95,33 +97,50 @@ impl State {
     }
 }
 
-/// The offsets of the free runs.
-fn free_runs(file: &VerifiedFile) -> Result<Vec<u64>, StorageError> {
+/// Large rows make the search fast. An instance fails for good at the first row that does not fit, so a second
+/// one stops before that row, and goes on with small ones.
+fn free_pages(file: &VerifiedFile) -> Result<Vec<Range<u64>>, StorageError> {
+    let (large_rows, _) = fill(file, usize::MAX)?;
+    Ok(fill(file, large_rows)?.1)
+}
+
+/// Returns how many rows fit, and their pages.
+fn fill(file: &VerifiedFile, large_rows: usize) -> Result<(usize, Vec<Range<u64>>), StorageError> {
     let written = Arc::default();
     let backend = UnchangedFile { file: file.clone(), written: Arc::clone(&written) };
     let database =
         redb::Builder::new().set_cache_size(0).create_with_backend(backend).map_err(failed)?;
     let transaction = database.begin_write().map_err(failed)?;
-    // Each row has a table of its own, so that redb never reads one back.
-    let store = |number: u64| -> Result<(), redb::Error> {
+    // Each row has a table of its own, so that redb never moves one or reads it back.
+    let store = |number: usize| -> Result<(), redb::Error> {
+        let row = if number < large_rows { &LARGE_ROW[..] } else { &LARGE_ROW[..SMALL_ROW_BYTES] };
         let name = format!("search-{number}");
-        transaction.open_table(TableDefinition::<(), &[u8]>::new(&name))?.insert((), &ROW[..])?;
+        transaction.open_table(TableDefinition::<(), &[u8]>::new(&name))?.insert((), row)?;
         Ok(())
     };
-    match (0..).find_map(|number| store(number).err()) {
-        Some(redb::Error::Io(error)) if error.kind() == ErrorKind::FileTooLarge => {}
-        other => other.map_or(Ok(()), |error| Err(failed(error)))?,
+    let mut rows = 0;
+    loop {
+        match store(rows) {
+            Ok(()) => rows += 1,
+            Err(redb::Error::Io(error)) if error.kind() == ErrorKind::FileTooLarge => break,
+            Err(error) => return Err(failed(error)),
+        }
     }
-    let written = written.lock();
-    Ok(written.iter().filter(|(_, content)| content.is_none()).map(|(offset, _)| *offset).collect())
+    Ok((rows, std::mem::take(&mut written.lock().rows)))
+}
+
+#[derive(Debug, Default)]
+struct Written {
+    rows: Vec<Range<u64>>,
+    /// The header and the list of tables, by offset.
+    others: BTreeMap<u64, Vec<u8>>,
 }
 
 /// Reads the state file, keeps writes to itself, and refuses to grow.
 #[derive(Debug)]
 struct UnchangedFile {
     file: VerifiedFile,
-    /// By offset. The content of a run is not kept.
-    written: Arc<Mutex<BTreeMap<u64, Option<Vec<u8>>>>>,
+    written: Arc<Mutex<Written>>,
 }
 
 impl StorageBackend for UnchangedFile {
@@ -130,12 +149,9 @@ impl StorageBackend for UnchangedFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let Some(content) = self.written.lock().get(&offset).cloned() else {
-            return self.file.read(offset, out);
-        };
-        out.copy_from_slice(
-            content.as_deref().and_then(|it| it.get(..out.len())).ok_or(ErrorKind::NotFound)?,
-        );
+        let written = self.written.lock();
+        let Some(content) = written.others.get(&offset) else { return self.file.read(offset, out) };
+        out.copy_from_slice(content.get(..out.len()).ok_or(ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 
@@ -148,7 +164,13 @@ impl StorageBackend for UnchangedFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.written.lock().insert(offset, (data.len() as u64 != RUN_BYTES).then(|| data.to_vec()));
+        let mut written = self.written.lock();
+        if data.get(SMALL_ROW_BYTES / 2..SMALL_ROW_BYTES) == Some(&LARGE_ROW[..SMALL_ROW_BYTES / 2])
+        {
+            written.rows.push(offset..offset + data.len() as u64);
+        } else {
+            written.others.insert(offset, data.to_vec());
+        }
         Ok(())
     }
 }

@@ -17,10 +17,15 @@ const MIB: u64 = 1 << 20;
 
 type Rows = BTreeMap<u32, Vec<u8>>;
 
+fn budget_in(directory: &TempDir, quota_bytes: Option<u64>) -> DiskBudget {
+    DiskBudget::open(directory.path().join(STATE), &directory.path().join(LOG), quota_bytes)
+        .unwrap()
+}
+
 fn directory_with_budget() -> (TempDir, DiskBudget) {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join(LOG), "").unwrap();
-    let budget = DiskBudget::open(directory.path(), None).unwrap();
+    let budget = budget_in(&directory, None);
     (directory, budget)
 }
 
@@ -141,11 +146,24 @@ fn released_pages_are_in_no_view_and_no_checkpoint() {
 }
 
 #[test]
+fn search_finds_nearly_all_scattered_free_pages() {
+    let mut trial = Trial::new();
+    trial.append(40_000, 300);
+    trial.settled_bytes();
+    trial.delete_every(4);
+    while trial.state.repack_slice().unwrap() {
+        trial.state.persist().unwrap();
+    }
+    let (in_use, _) = trial.settled_bytes();
+    assert!(in_use < 30_000 * 340 + MIB / 2, "{in_use} bytes are in use");
+}
+
+#[test]
 fn reserve_is_made_of_whole_files_and_replaces_that_of_release_0_6() {
     let (directory, _) = directory_with_budget();
     let (single, files) = (directory.path().join("reserve"), directory.path().join("reserve.d"));
     fs::write(&single, vec![1; 12 << 20]).unwrap();
-    let budget = DiskBudget::open(directory.path(), None).unwrap();
+    let budget = budget_in(&directory, None);
     budget.maintain().unwrap();
     assert!(budget.holds_reserve() && !single.exists());
     assert!(occupied_bytes(&files).unwrap() >= 12 * MIB);
@@ -155,7 +173,7 @@ fn reserve_is_made_of_whole_files_and_replaces_that_of_release_0_6() {
 #[test]
 fn old_view_must_end_once_the_files_reach_the_bound_of_the_quota() {
     let (directory, _) = directory_with_budget();
-    let budget = DiskBudget::open(directory.path(), Some(MIB)).unwrap();
+    let budget = budget_in(&directory, Some(MIB));
     assert_eq!(budget.check_pinned(50 * MIB), Ok(()));
     fs::write(directory.path().join(STATE), vec![1; 80 << 20]).unwrap();
     budget.measure();

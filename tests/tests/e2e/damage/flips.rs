@@ -65,11 +65,7 @@ pub async fn random_bit_flips_are_never_served(ctx: TestContext) -> Result<Verdi
     let (mut keys, mut counts) = (Keys::new(), BTreeMap::<String, u32>::new());
     for round in 0..2 * ctx.scale {
         // The reserve has no content.
-        for path in damaged
-            .files()?
-            .into_iter()
-            .filter(|path| !path.parent().is_some_and(|it| it.ends_with("reserve.d")))
-        {
+        for path in damaged.files()? {
             let is_running = round % 2 == 0;
             write(healthy, &mut keys, &mut random).await?;
             check_keys(damaged, &keys).await?;

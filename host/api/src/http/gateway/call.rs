@@ -9,6 +9,7 @@ use h2::client::ResponseFuture;
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Request};
 use http_body_util::BodyExt;
+use hyper::body::Body;
 use instar_config::logging;
 use percent_encoding::percent_decode_str;
 use tokio::sync::mpsc;
@@ -53,6 +54,16 @@ impl Source {
                 Some(chunk) => self.values.push(&chunk),
                 None => return self.values.end().map(|()| None),
             }
+        }
+    }
+
+    /// Reads and ignores the rest of a body, which may be only its last chunk. A connection with an unread body
+    /// must be closed after the response.
+    async fn skip_rest(&mut self) {
+        let Chunks::Http(body) = &mut self.chunks else { return };
+        if !body.is_end_stream() {
+            let skip = async { while let Some(Ok(_)) = body.frame().await {} };
+            drop(tokio::time::timeout(limits::GATEWAY_BODY_REST, skip).await);
         }
     }
 
@@ -174,6 +185,7 @@ impl GatewayCall {
         } else {
             self.send_one(&mut source).await?
         }
+        source.skip_rest().await;
         let mut messages = Messages::of(self.response, self.deadline).await?;
         let first = messages.next().await?;
         // The status follows the message.
