@@ -15,7 +15,8 @@ use instar_runtime::{Entry, Machine, Outcome};
 use instar_storage::host_table::{HOST_TABLE, SLOTS_ROW, TAKEN_OVER_ROW, with_host_tables};
 use instar_storage::takeover::Staged;
 use instar_storage::{
-    AppliedId, AppliedState, DataDir, DataDirError, Identity, LogBatch, State, create_data_dir,
+    AppliedId, AppliedState, DataDir, DataDirError, Identity, State, StateFormat,
+    create_converted_dir,
 };
 use prost::Message;
 use proto::instar::kv::request::Kind;
@@ -128,13 +129,15 @@ impl Replay {
             architecture: architecture.to_owned(),
             ..pb::Slots::default()
         };
-        let start = (self.applied_state(), with_host_tables(&instar_etcd::backup::tables()));
-        Ok(create_data_dir(path, &self.identity, start, |mut builder| {
-            let rows = self.etcd.rows(&mut |table, key, value| Ok(builder.put(table, key, value)?));
-            let revision = rows.map_err(|error| DataDirError::Source(error.into()))?;
-            builder.put(HOST_TABLE, SLOTS_ROW, &slots.encode_to_vec())?;
-            builder.put(HOST_TABLE, TAKEN_OVER_ROW, &[])?;
-            Ok(builder.finish(revision, &LogBatch::default())?)
+        let applied_state =
+            AppliedState { format: StateFormat::of(environment), ..self.applied_state() };
+        let start = (applied_state, with_host_tables(&instar_etcd::backup::tables()));
+        Ok(create_converted_dir(path, &self.identity, start, |rows| {
+            let read = self.etcd.rows(&mut |table, key, value| Ok(rows.put(table, key, value)?));
+            let revision = read.map_err(|error| DataDirError::Source(error.into()))?;
+            rows.put(HOST_TABLE, SLOTS_ROW, &slots.encode_to_vec())?;
+            rows.put(HOST_TABLE, TAKEN_OVER_ROW, &[])?;
+            Ok(revision)
         })?)
     }
 

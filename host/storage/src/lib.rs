@@ -58,6 +58,7 @@ pub use log_link::has_earlier_log;
 pub use offline::{OfflineError, OfflineState};
 pub use private::{create_private, create_private_directory};
 pub use restore::builder::{RestoreBuilder, create_data_dir};
+pub use restore::converted::{ConvertedRows, create_converted_dir};
 pub use restore::initial_log::{InitialLog, initial_log};
 pub use restore::{NewMember, RestorePoint, restore};
 pub use set_aside::{

@@ -57,12 +57,7 @@ impl RestoreBuilder {
 
     /// Appends a row. Rows must ascend by table and key.
     pub fn put(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        let longest = key.len().max(value.len());
-        if longest > limits::SNAPSHOT_FIELD_BYTES {
-            let most = limits::SNAPSHOT_FIELD_BYTES;
-            let reason = format!("a key or value has {longest} bytes, but the limit is {most}");
-            return Err(StorageError::io(RESTORED, reason));
-        }
+        check_size(key, value)?;
         if (table, key) == (HOST_TABLE, SLOTS_ROW) {
             // An environment that is malformed or unknown is reported when the server starts.
             let slots = Slots::decode(value).unwrap_or_default();
@@ -109,6 +104,16 @@ impl RestoreBuilder {
         })?;
         self.log.write(log)
     }
+}
+
+/// A larger row could not be sent in a snapshot.
+pub(super) fn check_size(key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+    let (longest, most) = (key.len().max(value.len()), limits::SNAPSHOT_FIELD_BYTES);
+    if longest > most {
+        let reason = format!("a key or value has {longest} bytes, but the limit is {most}");
+        return Err(StorageError::io(RESTORED, reason));
+    }
+    Ok(())
 }
 
 /// Atomically creates a data directory from the rows that `fill` provides. The directory must not

@@ -5,6 +5,7 @@
 //! detect.
 
 pub(crate) mod builder;
+pub(crate) mod converted;
 mod file;
 pub(crate) mod initial_log;
 

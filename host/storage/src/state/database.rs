@@ -27,7 +27,7 @@ use super::write_behind::WriteBehindFile;
 use crate::file::{remove_if_exists, unsynced_files};
 use crate::limits;
 use crate::tables::{TableId, TableSpec};
-use crate::{AppliedState, DiskBudget, FileOpener, StorageError};
+use crate::{AppliedState, DiskBudget, FileOpener, StateFormat, StorageError};
 
 pub(crate) const FILE: &str = "state.redb";
 pub(super) const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("instar");
@@ -264,27 +264,83 @@ fn fill(
         StorageError::Corrupt { reason, .. } => reader.bad(&reason),
         error => error,
     })?;
-    let mut contents = Contents::default();
+    let mut filling = Filling::new(reader.applied_state().format);
     let mut chunk = Chunk::default();
-    loop {
-        let last = !reader.next_rows(&mut chunk, limits::ROW_CHUNK_BYTES)?;
+    while reader.next_rows(&mut chunk, limits::ROW_CHUNK_BYTES)? {
+        filling.append(database, &chunk)?;
+    }
+    filling.finish(database, &tables, reader.applied_state())
+}
+
+/// The progress of a new file that is filled with ascending rows.
+struct Filling {
+    format: StateFormat,
+    contents: Contents,
+}
+
+impl Filling {
+    fn new(format: StateFormat) -> Self {
+        Self { format, contents: Contents::default() }
+    }
+
+    fn append(&mut self, database: &GuardedDatabase, chunk: &Chunk) -> Result<(), StorageError> {
+        self.begin(database, chunk)?.commit().map_err(failed)
+    }
+
+    fn finish(
+        &mut self,
+        database: &GuardedDatabase,
+        tables: &[TableSpec],
+        applied_state: &AppliedState,
+    ) -> Result<(), StorageError> {
+        let mut transaction = self.begin(database, &Chunk::default())?;
+        transaction.set_quick_repair(true);
+        // It may have tables that the initial state machine lacks. Without the list, a snapshot or a
+        // defragmentation could omit them.
+        catalog::record(&transaction, tables)?;
+        write_applied_state(&transaction, applied_state)?;
+        transaction.commit().map_err(failed)?;
+        database.file().wait_until_done().map_err(failed)
+    }
+
+    fn begin(
+        &mut self,
+        database: &GuardedDatabase,
+        chunk: &Chunk,
+    ) -> Result<redb::WriteTransaction, StorageError> {
         database.file().wait_for_room().map_err(failed)?;
         let mut transaction = database.begin_write().map_err(failed)?;
         transaction.set_durability(Durability::Immediate).map_err(failed)?;
-        let mut writer = RowWriter::new(&transaction, contents, reader.applied_state().format)?;
+        let mut writer = RowWriter::new(&transaction, self.contents, self.format)?;
         chunk.append_to(&mut writer)?;
-        contents = writer.finish()?;
-        if last {
-            transaction.set_quick_repair(true);
-            // It may have tables that the initial state machine lacks. Without the list, a snapshot or a
-            // defragmentation could omit them.
-            catalog::record(&transaction, &tables)?;
-            write_applied_state(&transaction, reader.applied_state())?;
-        }
-        transaction.commit().map_err(failed)?;
-        if last {
-            return database.file().wait_until_done().map_err(failed);
-        }
+        self.contents = writer.finish()?;
+        Ok(transaction)
+    }
+}
+
+/// A new state file that takes its rows from the caller, without a snapshot in between.
+pub(crate) struct NewStateFile {
+    database: GuardedDatabase,
+    filling: Filling,
+}
+
+impl NewStateFile {
+    pub(crate) fn create(path: &Path, format: StateFormat) -> Result<Self, StorageError> {
+        Ok(Self { database: open_fresh(path, &unsynced_files())?, filling: Filling::new(format) })
+    }
+
+    pub(crate) fn append(&mut self, chunk: &Chunk) -> Result<(), StorageError> {
+        guarded(FILE, || self.filling.append(&self.database, chunk))
+    }
+
+    /// Closes the file, and does not sync it.
+    pub(crate) fn finish(
+        mut self,
+        tables: &[TableSpec],
+        applied_state: &AppliedState,
+    ) -> Result<(), StorageError> {
+        let tables = catalog::joined(&[], tables.iter().map(|it| catalog::spec(it.id, &it.name)))?;
+        guarded(FILE, || self.filling.finish(&self.database, &tables, applied_state))
     }
 }
 
