@@ -1,7 +1,8 @@
-# Tests of alerts.yaml: `cargo xtask test alerts`. The member `a` has the fault, and `b` is healthy.
+# Tests of both files of rules: `cargo xtask test alerts`. The member `a` has the fault, and `b` is healthy.
 # An alert without `exp_alerts` must not fire.
 rule_files:
   - alerts.yaml
+  - standby-alerts.yaml
 
 tests:
   - name: an election is no outage, and a lost quorum is
@@ -408,3 +409,58 @@ tests:
             exp_annotations:
               summary: >-
                 A tenant's requests are refused at the limit watchers. `instarctl tenant list` shows whose.
+
+  - name: a standby loses its old cluster, and then its processes stop renewing one by one
+    interval: 1m
+    input_series:
+      - series: 'up{job="standby", instance="a"}'
+        values: 1x9
+      - series: 'up{job="standby", instance="c"}'
+        values: 1 0x8
+      - series: 'instar_standby_reachable{job="standby", instance="a", side="old"}'
+        values: 1 0 1 0x6
+      - series: 'instar_standby_reachable{job="standby", instance="a", side="new"}'
+        values: 1x9
+      - series: 'instar_standby_renewal_age_seconds{job="standby", instance="a"}'
+        values: 0+60x9
+      - series: 'instar_standby_renewal_age_seconds{job="standby", instance="b"}'
+        values: 0x4 60 120
+      - series: 'instar_standby_lag_seconds{job="standby", instance="a"}'
+        values: 0 40 0 0+60x6
+      - series: 'instar_standby_comparison_age_seconds{job="standby", instance="a"}'
+        values: 0 600 1200 1800 2400 3000 3600
+    alert_rule_test:
+      - { alertname: InstarStandbyClusterDown, eval_time: 2m }
+      - { alertname: InstarStandbyLeasesNotRenewed, eval_time: 4m }
+      - { alertname: InstarStandbyLags, eval_time: 2m }
+      - { alertname: InstarStandbyNotCompared, eval_time: 2m }
+      - alertname: InstarStandbyProcessDown
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: "standby", instance: "c", severity: "critical" }
+            exp_annotations:
+              summary: "`instarctl migrate` at c does not respond to Prometheus."
+      - alertname: InstarStandbyClusterDown
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: "standby", instance: "a", side: "old", severity: "critical" }
+            exp_annotations:
+              summary: a cannot reach the old cluster.
+      - alertname: InstarStandbyLeasesNotRenewed
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: "standby", severity: "critical" }
+            exp_annotations:
+              summary: No process renews the standby's leases. Once one with keys expires, you need a new standby.
+      - alertname: InstarStandbyLags
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: "standby", severity: "warning" }
+            exp_annotations:
+              summary: The standby lags by 3m 0s. A compaction past its revision ends it.
+      - alertname: InstarStandbyNotCompared
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: "standby", instance: "a", severity: "warning" }
+            exp_annotations:
+              summary: a has not found the clusters equal for 1h 0m 0s.

@@ -18,6 +18,8 @@ pub const INTERRUPTED: i32 = 5;
 pub const BAD_ARGUMENTS: i32 = 128;
 /// For `lock --stop-on-loss`, which also exits with its command's code. Few commands use this one.
 pub const LOCK_LOST: i32 = 122;
+/// For `migrate`, so that a supervisor knows not to start it again.
+pub const PROMOTED: i32 = 121;
 
 /// A failed command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, thiserror::Error)]

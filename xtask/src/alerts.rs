@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::setup::{self, at};
 use crate::skip::skip;
 
-const RULES: &str = "compose/alerts.yaml";
+const RULES: [&str; 2] = ["compose/alerts.yaml", "compose/standby-alerts.yaml"];
 const TESTS: &str = "compose/alerts.test.yaml";
 /// Since Debian 13, promtool has a package of its own. conda-forge's Prometheus lacks it.
 const PACKAGES: [&str; 2] = ["promtool", "prometheus"];
@@ -27,7 +27,7 @@ fn check_that_each_alert_is_tested() -> Result<(), String> {
         let path = setup::workspace().join(file);
         fs::read_to_string(&path).map_err(at(&path))
     };
-    let rules = read(RULES)?;
+    let rules = RULES.into_iter().map(read).collect::<Result<String, _>>()?;
     let tests = read(TESTS)?;
     let mut alerts = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     match alerts.find(|alert| !tests.contains(&format!("- alertname: {alert}\n"))) {

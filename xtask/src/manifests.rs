@@ -33,9 +33,13 @@ const INVALID_VALUES: [&str; 5] = [
     "compaction.mode=revision",
 ];
 const COMPOSE: &str = "compose/compose.yaml";
-const UNIT: &str = "compose/systemd/instar.service";
-/// The unit's binary need not be installed, so the check substitutes one that is.
-const PROGRAMS: (&str, &str) = ("/usr/local/bin/instar", "/bin/true");
+/// Each unit in `compose/systemd`, and its binary.
+const UNITS: [(&str, &str); 2] = [
+    ("instar.service", "/usr/local/bin/instar"),
+    ("instar-standby.service", "/usr/local/bin/instarctl"),
+];
+/// A unit's binary need not be installed, so the check substitutes one that is.
+const INSTALLED_PROGRAM: &str = "/bin/true";
 
 /// Runs the checks whose tools are available, and reports the others as skipped.
 pub fn run() -> Result<(), String> {
@@ -47,9 +51,9 @@ pub fn run() -> Result<(), String> {
     }
     schemas(&directory, &manifests)?;
     if !setup::has("systemd-analyze") {
-        return skip(&format!("{UNIT} needs systemd-analyze"));
+        return skip("the units in compose/systemd need systemd-analyze");
     }
-    unit(&setup::target_directory())
+    UNITS.into_iter().try_for_each(|(name, program)| unit(name, program))
 }
 
 /// See `setup::conda_program`.
@@ -140,13 +144,14 @@ fn schemas(directory: &Path, manifests: &[PathBuf]) -> Result<(), String> {
     setup::run(compose.current_dir(setup::workspace()).args(schema))
 }
 
-fn unit(directory: &Path) -> Result<(), String> {
-    let text = fs::read_to_string(setup::workspace().join(UNIT));
-    let text = text.map_err(|error| format!("{UNIT}: {error}"))?;
-    let copy = directory.join("instar.service");
-    fs::write(&copy, text.replace(PROGRAMS.0, PROGRAMS.1))
+fn unit(name: &str, program: &str) -> Result<(), String> {
+    let path = format!("compose/systemd/{name}");
+    let text = fs::read_to_string(setup::workspace().join(&path));
+    let text = text.map_err(|error| format!("{path}: {error}"))?;
+    let copy = setup::target_directory().join(name);
+    fs::write(&copy, text.replace(program, INSTALLED_PROGRAM))
         .map_err(|error| format!("{}: {error}", copy.display()))?;
     setup::run(Command::new("systemd-analyze").arg("verify").arg(&copy))?;
-    println!("ok -- {UNIT}");
+    println!("ok -- {path}");
     Ok(())
 }

@@ -96,21 +96,50 @@ const MIGRATE: Command = Command::new(
         "",
         "exit once the old cluster has no more writes and both clusters hold the same data",
     ),
+    flag(
+        "keep-waiting",
+        Kind::Bool,
+        "",
+        "at the start, wait for both clusters without a time limit",
+    ),
+    flag(
+        "allow-mounts",
+        Kind::Bool,
+        "",
+        "copy to etcd although a module of the old cluster has a mount",
+    ),
+    flag(
+        "listen-metrics",
+        Kind::Text,
+        "",
+        "serve /metrics and /health over HTTP at this host:port",
+    ),
+    flag("renew-only", Kind::Bool, "", "only renew the new cluster's leases, as a second process"),
 ])
 .run(|invocation| Box::pin(migrate::run(invocation)));
 
+const PROMOTE: Command = Command::new(
+    "promote",
+    "<endpoints of the new cluster>",
+    "Ends a standby for good: `migrate` never writes to it again",
+)
+.group(etcdctl::MAINTENANCE)
+.run(|invocation| Box::pin(migrate::promote(invocation)));
+
 const REHEARSE: Command = Command::new(
     "rehearse",
-    "[options] <file> | -- <etcd's flags>",
+    "[options] [<file> | -- <etcd's flags>]",
     "Tries a take-over beside a running etcd member, and changes nothing",
 )
 .group(etcdctl::MAINTENANCE)
 .examples(&[
+    ("instarctl rehearse", "with the settings of the etcd that runs on this host"),
     ("instarctl rehearse /etc/kubernetes/manifests/etcd.yaml", "with kubeadm's manifest"),
     ("instarctl rehearse --for 10m /etc/etcd/etcd.conf.yml", "with etcd's configuration file"),
     ("instarctl rehearse -- --name=one --data-dir=/var/lib/etcd", "with etcd's flags"),
 ])
 .flags(&[
+    flag("pid", Kind::Unsigned, "", "the process ID of etcd, if several run on this host"),
     flag("data-dir", Kind::Text, "", "etcd's data directory, if its flags name another path"),
     flag("for", Kind::Duration, "1m", "how long to replay etcd's writes"),
     flag("scratch-dir", Kind::Text, "/var/tmp", "where to keep a temporary copy of the data"),
@@ -184,9 +213,9 @@ const UPGRADE: Command =
             .run(|invocation| Box::pin(upgrade::finalise(invocation))),
         ]);
 
-static ALL: [Command; etcdctl::COMMANDS + 15] = {
+static ALL: [Command; etcdctl::COMMANDS + 16] = {
     let commands = etcdctl::commands(DEL.flags(DEL_FLAGS), DEFRAG);
-    let mut all = [HASHKV; etcdctl::COMMANDS + 15];
+    let mut all = [HASHKV; etcdctl::COMMANDS + 16];
     all[etcdctl::COMMANDS + 1] = MIGRATE;
     all[etcdctl::COMMANDS + 2] = DOCTOR;
     all[etcdctl::COMMANDS + 3] = MACHINE;
@@ -201,6 +230,7 @@ static ALL: [Command; etcdctl::COMMANDS + 15] = {
     all[etcdctl::COMMANDS + 12] = REHEARSE;
     all[etcdctl::COMMANDS + 13] = EXPORT;
     all[etcdctl::COMMANDS + 14] = IMPORT;
+    all[etcdctl::COMMANDS + 15] = PROMOTE;
     let mut at = 0;
     while at < commands.len() {
         all[at] = commands[at];

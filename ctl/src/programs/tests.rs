@@ -9,7 +9,7 @@ const INTRODUCTION: &str = "\
 # instarctl reference
 
 `instarctl` is Instar's command-line client. It has the commands of `etcdctl` and `etcdutl`, plus
-`export`, `import`, `doctor`, `top`, `console`, `history`, `undo`, `archive`, `machine`, `module`, `upgrade` and its own `migrate`.
+`export`, `import`, `doctor`, `top`, `console`, `history`, `undo`, `archive`, `machine`, `module`, `upgrade`, `rehearse`, `promote` and its own `migrate`.
 Invoked through a link named `etcdctl` or `etcdutl`, it behaves as that program.
 
 - Flags can appear anywhere on the command line. Turn off a boolean flag with `--flag=false`.

@@ -3,7 +3,9 @@
 
 mod etcd_3_4;
 mod live;
+mod operation;
 pub mod process;
+mod promotion;
 pub mod standby;
 pub mod writes;
 
@@ -27,6 +29,14 @@ pub use etcd_3_4::{
     instar_is_a_standby_of_etcd_3_4,
 };
 pub use live::live_cluster_is_migrated;
+pub use operation::{
+    last_step_ends_while_leases_expire, modules_and_mounts_are_refused_at_the_start,
+    standby_is_monitored_and_outlives_its_command,
+};
+pub use promotion::{
+    promotion_is_final_and_not_inherited, used_copy_is_never_overwritten,
+    used_copy_loses_its_dead_locks,
+};
 pub use standby::{etcd_is_a_standby_of_instar, instar_is_a_standby_of_etcd};
 
 const KEYS: u64 = 100_000;

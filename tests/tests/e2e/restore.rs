@@ -46,6 +46,11 @@ async fn write_history(client: &Client) -> Result<()> {
     Ok(())
 }
 
+/// As in docs/on-disk-format.md.
+fn is_record_of_migrate(lease: i64) -> bool {
+    [0x70_726f_6d6f, 0x70_726f_6d6e].contains(&(lease >> 24))
+}
+
 /// The state that a backup must preserve.
 #[derive(Debug, PartialEq)]
 pub(super) struct Content {
@@ -96,7 +101,7 @@ impl Content {
         let compacted = client.range(pb::RangeRequest { revision: 5, ..everything() }).await;
         let hash = client.hash_kv(0).await?;
         let mut leases = Vec::new();
-        for id in client.leases().await? {
+        for id in client.leases().await?.into_iter().filter(|id| !is_record_of_migrate(*id)) {
             let lease = client.time_to_live(id).await?;
             let mut keys: Vec<_> = lease.keys.iter().map(|key| key.to_vec()).collect();
             // etcd returns the keys in no particular order.

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
+use proto::mvccpb::Event;
 
-use super::replay::{OWN_WRITES, START_OVER};
+use super::fence::{OWN_WRITES, START_OVER};
+use super::replay::COMPACTED_PAST;
 use super::retry::{self, retried};
 use crate::client::Client;
 use crate::commands::rpc;
@@ -41,8 +43,62 @@ pub async fn compact(client: &Client, revision: i64) -> Result<(), Failure> {
     }
 }
 
-/// A quick check, before anything is written, that the new cluster is a copy of the old one at `revision`.
-pub async fn check_is_copy(old: &Client, new: &Client, revision: i64) -> Result<(), Failure> {
+/// Proves, without a write, that the new cluster is a copy of the old one at `revision`.
+pub async fn prove_copy(old: &Client, new: &Client, revision: i64) -> Result<(), Failure> {
+    let proof = async || {
+        if has_same_first_keys(old, new, revision).await? {
+            return compare(old, new, revision, Compaction::Keep).await;
+        }
+        let message =
+            format!("the new cluster is not a copy of the old one at revision {revision}");
+        let hint = format!("if the endpoints are right, the clusters have diverged: {START_OVER}");
+        Err(Failure::error(message).with_hint(hint))
+    };
+    match retried(proof).await {
+        Err(failure) if failure.cause == Cause::Compacted => {
+            Err(Failure::error(COMPACTED_PAST).with_hint(START_OVER))
+        }
+        result => result,
+    }
+}
+
+/// A quick check that `revision` has changed the same keys in the same way. A client's write to the new cluster
+/// fails it, and so does a compaction of the old cluster past `revision`.
+pub async fn has_same_revision(old: &Client, new: &Client, revision: i64) -> Result<bool, Failure> {
+    if revisions::current(old).await? < revision {
+        return Ok(false);
+    }
+    if let (Some(old), Some(new)) = tokio::try_join!(events(old, revision), events(new, revision))?
+    {
+        return Ok(old == new);
+    }
+    match has_same_first_keys(old, new, revision).await {
+        Err(failure) if failure.cause == Cause::Compacted => Ok(false),
+        result => result,
+    }
+}
+
+/// `None` for the first revision, and for one that a compaction may have changed.
+async fn events(client: &Client, revision: i64) -> Result<Option<Vec<Event>>, Failure> {
+    if revision <= 1 {
+        return Ok(None);
+    }
+    match revisions::read_at(client, revision - 1).await {
+        Err(failure) if failure.cause == Cause::Compacted => return Ok(None),
+        result => result?,
+    };
+    let request = pb::WatchCreateRequest {
+        range_end: Bytes::from_static(b"\0"),
+        ..key_request(Bytes::from_static(b"\0"), revision)
+    };
+    let response = WatchStream::open(client, request).await?.next(client).await?;
+    let mut events = response.map(|it| it.events).unwrap_or_default();
+    events.retain(|event| event.kv.as_ref().is_some_and(|it| it.mod_revision == revision));
+    Ok(Some(events).filter(|it| !it.is_empty()))
+}
+
+/// Compares the number of keys, and the revisions of the first ones.
+async fn has_same_first_keys(old: &Client, new: &Client, revision: i64) -> Result<bool, Failure> {
     let (key, range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
     let request = pb::RangeRequest {
         key,
@@ -52,40 +108,40 @@ pub async fn check_is_copy(old: &Client, new: &Client, revision: i64) -> Result<
         keys_only: true,
         ..Default::default()
     };
-    let expected = match rpc!(old, Read, kv.range(request.clone())) {
-        // The replay reports it, unless the next revision is still there.
-        Err(failure) if failure.cause == Cause::Compacted => return Ok(()),
-        result => result?,
-    };
+    let expected = rpc!(old, Read, kv.range(request.clone()))?;
     let found = rpc!(new, Read, kv.range(request))?;
     let keys = |it: pb::RangeResponse| {
         (it.count, Vec::from_iter(it.kvs.into_iter().map(|it| (it.key, it.mod_revision))))
     };
-    if keys(found) == keys(expected) {
-        return Ok(());
-    }
-    let message = format!("the new cluster is not a copy of the old one at revision {revision}");
-    Err(Failure::error(message)
-        .with_hint(format!("if the endpoints are right, the clusters have diverged: {START_OVER}")))
+    Ok(keys(found) == keys(expected))
 }
 
-/// Compares the clusters by HashKV, after compacting the new one to the old one's compaction
-/// revision.
+/// What a comparison does if the old cluster is compacted further than the new one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Compaction {
+    /// Compacts the new cluster too.
+    Repeat,
+    /// Compares all keys and values instead of the hashes.
+    Keep,
+}
+
+/// Compares the clusters by HashKV.
 pub async fn compare(
     old_cluster: &Client,
     new_cluster: &Client,
     revision: i64,
+    compaction: Compaction,
 ) -> Result<(), Failure> {
-    match compare_hashes(old_cluster, new_cluster, revision).await {
+    match compare_hashes(old_cluster, new_cluster, revision, compaction).await {
         Err(failure) if failure.cause == Cause::Compacted => {}
         result => return result,
     }
     // etcd 3.4 and early releases of 3.5 do not hash the revision of their last compaction, where an idle
     // cluster stays. They do serve its keys, and have no older history. After a later compaction, this fails too.
-    if has_same_keys(old_cluster, new_cluster, revision).await? {
-        compact(new_cluster, revision).await
-    } else {
-        Err(diverged(format!("the keys differ at revision {revision}")))
+    compare_keys(old_cluster, new_cluster, revision).await?;
+    match compaction {
+        Compaction::Repeat => compact(new_cluster, revision).await,
+        Compaction::Keep => Ok(()),
     }
 }
 
@@ -97,6 +153,7 @@ async fn compare_hashes(
     old_cluster: &Client,
     new_cluster: &Client,
     revision: i64,
+    compaction: Compaction,
 ) -> Result<(), Failure> {
     let hash = async |client: &Client| {
         rpc!(client, Read, maintenance.hash_kv(pb::HashKvRequest { revision }))
@@ -107,19 +164,16 @@ async fn compare_hashes(
         tokio::time::sleep(retry::INTERVAL).await;
         (old, new) = tokio::try_join!(hash(old_cluster), hash(new_cluster))?;
     }
-    if old.compact_revision > new.compact_revision {
+    if compaction == Compaction::Repeat && old.compact_revision > new.compact_revision {
         compact(new_cluster, old.compact_revision).await?;
         new = hash(new_cluster).await?;
     }
-    let is_equal = if old.compact_revision == new.compact_revision {
-        old.hash == new.hash
-    } else {
+    if old.compact_revision != new.compact_revision {
         // For the revision of its last compaction, etcd returns the hash cached before
         // compacting. No older history remains at that revision, so comparing the keys is
         // sufficient.
-        has_same_keys(old_cluster, new_cluster, revision).await?
-    };
-    if is_equal {
+        compare_keys(old_cluster, new_cluster, revision).await
+    } else if old.hash == new.hash {
         Ok(())
     } else {
         let (from, to) = (old.hash, new.hash);
@@ -127,11 +181,11 @@ async fn compare_hashes(
     }
 }
 
-async fn has_same_keys(
+async fn compare_keys(
     old_cluster: &Client,
     new_cluster: &Client,
     revision: i64,
-) -> Result<bool, Failure> {
+) -> Result<(), Failure> {
     let zero = Bytes::from_static(b"\0");
     let mut key = zero.clone();
     loop {
@@ -141,11 +195,11 @@ async fn has_same_keys(
         let old = rpc!(old_cluster, Read, kv.range(request.clone()))?;
         let new = rpc!(new_cluster, Read, kv.range(request))?;
         if old.kvs != new.kvs {
-            return Ok(false);
+            return Err(diverged(format!("the keys differ at revision {revision}")));
         }
         match old.kvs.last() {
             Some(last) if old.more => key = [&last.key[..], b"\0"].concat().into(),
-            _ => return Ok(true),
+            _ => return Ok(()),
         }
     }
 }

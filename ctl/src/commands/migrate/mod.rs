@@ -9,20 +9,34 @@
 //!    was.
 //!
 //! An expiring lease deletes its keys in a revision of its own, so the new cluster's leases are
-//! renewed from the start (`leases`).
+//! renewed from the start (`renewal`, `keeper`), and follow those of the old cluster (`leases`).
 //!
 //! The command resumes from the new cluster's revision. It can be stopped and restarted as long as
 //! no lease expires in between. Nothing else may write to the new cluster until the clients are
 //! switched over.
 //!
+//! Invariants:
+//! - No key, compaction or user is written before the new cluster is proved to be an unchanged copy.
+//! - Nothing is written to a promoted cluster (`records`, `fence`).
+//!
 //! Compactions, users and roles create no revision, and are polled (`supervisor`, `users`). Users and roles
 //! are followed only with `--follow-auth`. Either cluster may run etcd.
 
 mod comparison;
+mod expiries;
+mod fence;
+mod keeper;
 mod leases;
+mod link;
+mod metrics;
+mod modules;
+mod monitor;
+mod records;
+mod renewal;
 mod replay;
 mod retry;
 mod revision;
+mod status;
 mod supervisor;
 mod users;
 
@@ -31,15 +45,18 @@ use std::time::Duration;
 
 use instar_etcd::backup::ExtraSelection;
 use instar_storage::NewMember;
-use proto::instar::v1::ListModulesRequest;
 use tempfile::TempPath;
 
+use self::fence::Fence;
+use self::keeper::{Keeper, Role};
 use self::leases::LeaseMirror;
+use self::records::{CHECK_VALIDITY, Records};
+use self::renewal::Renewer;
 use self::replay::Replayer;
-use self::retry::poll;
+use self::retry::{poll, retried};
+use self::status::Status;
 use self::supervisor::Migration;
 use self::users::{UserMirror, Users};
-use super::rpc;
 use super::snapshot::restore::{self, RestoreOptions};
 use super::snapshot::save::save_to;
 use super::support::revisions;
@@ -56,87 +73,168 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let [destination] = invocation.arguments.clone().try_into().map_err(|_| {
         Failure::arguments("migrate takes one argument: the endpoints of the new cluster")
     })?;
-    if invocation.flag("drop-auth") && invocation.flag("follow-auth") {
-        return Err(Failure::arguments("give only one of --drop-auth and --follow-auth"));
-    }
-    let settings = Settings::read(&mut invocation)?;
-    let new_settings = new_cluster(&settings, &destination);
+    check_flags(&invocation)?;
+    let old = Settings::read(&mut invocation)?;
+    let new = new_cluster(&old, &destination);
     let is_old = |new: &&String| {
-        !is_socket(new) && settings.endpoints.iter().any(|old| authority(old) == authority(new))
+        !is_socket(new) && old.endpoints.iter().any(|old| authority(old) == authority(new))
     };
-    if let Some(both) = new_settings.endpoints.iter().find(is_old) {
+    if let Some(both) = new.endpoints.iter().find(is_old) {
         return Err(Failure::arguments(format!(
             "{both} is also in --endpoints, which names the old cluster"
         )));
     }
-    let timeout = invocation.duration("command-timeout");
-    let old = old_cluster(&settings, timeout).await;
-    // A supervisor's restarts then keep a standby intact until the old cluster is back.
-    if old.is_err()
-        && invocation.text("data-dir").is_empty()
-        && let Err(failure) = leases::renew_once(&new_settings, timeout).await
-    {
-        eprintln!("Warning: cannot renew the new cluster's leases: {failure}");
-    }
-    let old = old?;
+    let listener = metrics::listen(&invocation.text("listen-metrics")).await?;
     if !invocation.text("data-dir").is_empty() {
-        create_data_dirs(&invocation, &settings).await?;
+        old_cluster(&old, invocation.duration("command-timeout")).await?;
+        create_data_dirs(&invocation, &old).await?;
     }
-    let new = wait_for_cluster(&new_settings, invocation.duration("wait")).await?;
-    let leases = LeaseMirror::load(&old, &new).await?;
+    let renewer = &Renewer::default();
+    let role = if invocation.flag("renew-only") { Role::RenewOnly } else { Role::Replay };
+    let verify_every = (role == Role::Replay).then(|| invocation.duration("verify-every"));
+    let status = &Status::new(renewer, verify_every);
+    let mut keeper = Keeper::new(&old, &new, renewer, role);
     if !invocation.text("data-dir").is_empty() {
-        leases.confirm_direction();
+        keeper.note_created();
     }
+    let work = async {
+        if role == Role::RenewOnly {
+            let Err(failure) = keeper.run().await;
+            return Err(failure);
+        }
+        let copy = tokio::select! {
+            Err(failure) = keeper.run() => return Err(failure),
+            copy = ProvedCopy::find(&invocation, &old, &new) => copy?,
+        };
+        copy.follow(&invocation, renewer, status).await
+    };
     tokio::select! {
-        never = leases.renew(&new_settings) => match never {},
-        result = follow(&invocation, &old, &new, &leases) => result,
+        never = renewer.run(&new) => match never {},
+        never = monitor::run(&old, &new, status) => match never {},
+        never = metrics::serve(listener, status) => match never {},
+        result = work => result,
     }
 }
 
-/// Returns when the migration is complete.
-async fn follow(
-    invocation: &Invocation,
-    old: &Client,
-    new: &Client,
-    leases: &LeaseMirror<'_>,
-) -> Result<(), Failure> {
-    let mut revision = 0;
-    // The requests of a run that was killed may still be in flight.
-    while revision != revisions::current(new).await? {
-        revision = comparison::revision_of_copy(old, new).await?;
-        tokio::time::sleep(SETTLE_TIME).await;
-    }
-    comparison::check_is_copy(old, new, revision).await?;
-    let replayer = &Replayer::new(new, leases, revision);
-    if let Some(names) = modules(old).await? {
-        let names = if names.is_empty() { "none is enabled".to_owned() } else { names.join(", ") };
-        eprintln!(
-            "Note: the copy gets all keys, leases, users and roles, but not the rules and private rows of \
-             modules ({names}) or of an own state machine, and not the tenants' limits."
-        );
-    }
-    let is_etcd = modules(new).await?.is_none();
-    let users = if invocation.flag("follow-auth") {
-        Users::Followed(UserMirror::new(old, new).await?)
-    } else if invocation.flag("drop-auth") {
-        Users::Dropped
-    } else {
-        Users::FromSnapshot
-    };
-    if let Users::Followed(users) = &users
-        && !invocation.text("data-dir").is_empty()
+fn check_flags(invocation: &Invocation) -> Result<(), Failure> {
+    let exclusive = [
+        ("drop-auth", "follow-auth"),
+        ("renew-only", "follow-auth"),
+        ("renew-only", "until-level"),
+    ];
+    if let Some((one, other)) =
+        exclusive.into_iter().find(|(one, other)| invocation.flag(one) && invocation.flag(other))
     {
-        users.note_restored().await?;
+        return Err(Failure::arguments(format!("give only one of --{one} and --{other}")));
     }
-    let verify_every = invocation.duration("verify-every");
-    let migration =
-        Migration { old, new, leases, replayer, users, verify_every, compacted: 1.into() };
-    tokio::select! {
-        failure = replayer.receive(old) => Err(failure),
-        Err(failure) = replayer.send(is_etcd, !invocation.flag("until-level")) => Err(failure),
-        never = poll("leases", async || migration.sync_leases().await) => match never {},
-        never = poll("compactions", async || migration.sync_compaction().await) => match never {},
-        result = migration.supervise(invocation.flag("until-level")) => result,
+    if invocation.flag("renew-only") && !invocation.text("data-dir").is_empty() {
+        return Err(Failure::arguments("give only one of --renew-only and --data-dir"));
+    }
+    Ok(())
+}
+
+/// `promote`: ends a standby for good, without the old cluster.
+pub async fn promote(mut invocation: Invocation) -> Result<(), Failure> {
+    let [destination] = invocation.arguments.clone().try_into().map_err(|_| {
+        Failure::arguments("promote takes one argument: the endpoints of the new cluster")
+    })?;
+    let settings = new_cluster(&Settings::read(&mut invocation)?, &destination);
+    let timeout = invocation.duration("command-timeout");
+    let new = Client::connect(&settings, Some(timeout)).await?;
+    Records::read(&new).await?.promote(&new).await?;
+    // A `migrate` that still runs has stopped writing by then.
+    tokio::time::sleep(CHECK_VALIDITY).await;
+    new.restart_timeout(timeout);
+    let revision = revisions::current(&new).await?;
+    line(format!(
+        "The cluster is promoted at revision {revision}: `migrate` will never write to it again."
+    ))?;
+    line("Switch the clients over now: from here on they must renew their own leases.")
+}
+
+/// The new cluster is not promoted, and equals the old one at `revision`, which is its latest.
+struct ProvedCopy {
+    old: Client,
+    new: Client,
+    revision: i64,
+    is_etcd: bool,
+}
+
+impl ProvedCopy {
+    /// Connects to both clusters and checks the preconditions. Writes nothing.
+    async fn find(
+        invocation: &Invocation,
+        old: &Settings,
+        new: &Settings,
+    ) -> Result<Self, Failure> {
+        let (old, new) = if invocation.flag("keep-waiting") {
+            let connect = async |it| retried(async || Client::connect(it, None).await).await;
+            (connect(old).await?, connect(new).await?)
+        } else {
+            let old = old_cluster(old, invocation.duration("command-timeout")).await?;
+            (old, wait_for_cluster(new, invocation.duration("wait")).await?)
+        };
+        Fence::new(&new).check().await?;
+        let mut revision = 0;
+        // The requests of a run that was killed may still be in flight.
+        while revision != revisions::current(&new).await? {
+            revision = comparison::revision_of_copy(&old, &new).await?;
+            tokio::time::sleep(SETTLE_TIME).await;
+        }
+        comparison::prove_copy(&old, &new, revision).await?;
+        let (on_old, on_new) = (modules::list(&old).await?, modules::list(&new).await?);
+        modules::check(on_old.as_deref(), on_new.as_deref(), invocation.flag("allow-mounts"))?;
+        Ok(Self { old, new, revision, is_etcd: on_new.is_none() })
+    }
+
+    /// Returns when the migration is complete.
+    async fn follow(
+        &self,
+        invocation: &Invocation,
+        renewer: &Renewer,
+        status: &Status<'_>,
+    ) -> Result<(), Failure> {
+        let Self { old, new, .. } = self;
+        let fence = &Fence::new(new);
+        let leases = &LeaseMirror::load(old, new, fence, renewer).await?;
+        let records = fence.check().await?;
+        retried(async || records.remove_inherited(new).await).await?;
+        let replayer = &Replayer::new(new, leases, fence, self.revision);
+        let users = if invocation.flag("follow-auth") {
+            Users::Followed(UserMirror::new(old, new).await?)
+        } else if invocation.flag("drop-auth") {
+            Users::Dropped
+        } else {
+            Users::FromSnapshot
+        };
+        if !invocation.text("data-dir").is_empty() {
+            leases.confirm_direction();
+            if let Users::Followed(users) = &users {
+                users.note_restored().await?;
+            }
+        }
+        let migration = Migration {
+            old,
+            new,
+            leases,
+            replayer,
+            fence,
+            status,
+            users,
+            verify_every: invocation.duration("verify-every"),
+            compacted: 1.into(),
+            warned_of_rest: Default::default(),
+        };
+        let is_standby = !invocation.flag("until-level");
+        let finished = tokio::select! {
+            failure = replayer.receive(old) => Err(failure),
+            Err(failure) = replayer.send(self.is_etcd, is_standby) => Err(failure),
+            Err(failure) = migration.guard(is_standby) => Err(failure),
+            never = poll("leases", async || migration.sync_leases().await) => match never {},
+            never = poll("compactions", async || migration.sync_compaction().await) => match never {},
+            finished = migration.supervise(!is_standby) => finished,
+        };
+        finished?.conclude(new).await
     }
 }
 
@@ -222,15 +320,4 @@ async fn wait_for_cluster(settings: &Settings, wait: Duration) -> Result<Client,
         Failure::error(format!("the new cluster did not respond at {endpoints} within {wait}"))
             .with_hint("start its members, and run this again without --data-dir")
     })?
-}
-
-/// The names of a cluster's enabled modules. `None` if it runs etcd.
-async fn modules(client: &Client) -> Result<Option<Vec<String>>, Failure> {
-    match rpc!(client, Read, module.list(ListModulesRequest {})) {
-        Ok(listed) => {
-            Ok(Some(listed.modules.into_iter().filter(|it| it.enabled).map(|it| it.name).collect()))
-        }
-        Err(failure) if failure.is_unimplemented() => Ok(None),
-        Err(failure) => Err(failure),
-    }
 }

@@ -16,6 +16,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use tokio::sync::{Notify, watch};
 
+use super::fence::{Fence, OWN_WRITES, START_OVER};
 use super::leases::LeaseMirror;
 use super::retry::{self, retried, warn};
 use super::revision::Revision;
@@ -24,9 +25,7 @@ use crate::commands::rpc;
 use crate::commands::support::revisions;
 use crate::failure::{Cause, Failure};
 
-/// The hint for a copy that can no longer equal the original.
-pub const START_OVER: &str = "start over with new data directories";
-pub const OWN_WRITES: &str = "another client wrote to the new cluster, or its leases expired";
+pub const COMPACTED_PAST: &str = "the old cluster was compacted past the new cluster's revision";
 
 /// The revisions that wait in memory. Later ones wait in the old cluster, until it is compacted.
 const QUEUE_BYTES: usize = 256 << 20;
@@ -38,6 +37,7 @@ const ETCD_SPACING: Duration = Duration::from_millis(1);
 pub struct Replayer<'a> {
     new: &'a Client,
     leases: &'a LeaseMirror<'a>,
+    fence: &'a Fence<'a>,
     /// The revision up to which the new cluster has everything.
     revision: watch::Sender<i64>,
     queue: RefCell<VecDeque<Revision>>,
@@ -49,10 +49,15 @@ pub struct Replayer<'a> {
 
 impl<'a> Replayer<'a> {
     /// `revision` is the new cluster's current revision.
-    pub fn new(new: &'a Client, leases: &'a LeaseMirror<'a>, revision: i64) -> Self {
+    pub fn new(
+        new: &'a Client,
+        leases: &'a LeaseMirror<'a>,
+        fence: &'a Fence<'a>,
+        revision: i64,
+    ) -> Self {
         let (queue, queue_bytes, arrived) = Default::default();
         let (revision, written) = (watch::Sender::new(revision), Cell::new(Instant::now()));
-        Self { new, leases, revision, queue, queue_bytes, arrived, written }
+        Self { new, leases, fence, revision, queue, queue_bytes, arrived, written }
     }
 
     /// The last revision replayed.
@@ -92,8 +97,7 @@ impl<'a> Replayer<'a> {
         let Err(failure) =
             retried(async || revisions::follow(old, self.last_received(), &add).await).await;
         if failure.cause == Cause::Compacted {
-            let message = "the old cluster was compacted past the new cluster's revision";
-            return Failure::error(message).with_hint(START_OVER);
+            return Failure::error(COMPACTED_PAST).with_hint(START_OVER);
         }
         failure.map(|why| format!("the old cluster: {why}"))
     }
@@ -135,6 +139,7 @@ impl<'a> Replayer<'a> {
                 && bytes < IN_FLIGHT_BYTES
                 && let Some((request, size)) = self.next_request(sent)
             {
+                self.fence.before_revision(self.revision()).await?;
                 // If this fails, so does the request, and `send_alone` reports why.
                 drop(self.grant_leases(sent).await);
                 let mut kv = self.new.kv(self.new.service());
@@ -175,7 +180,8 @@ impl<'a> Replayer<'a> {
         revision.goes_alone() || !self.leases.reused(revision.leases(), revision.number).is_empty()
     }
 
-    fn last_received(&self) -> i64 {
+    /// The last revision that has arrived from the old cluster.
+    pub fn last_received(&self) -> i64 {
         self.revision() + self.queue.borrow().len() as i64
     }
 
@@ -214,6 +220,7 @@ impl<'a> Replayer<'a> {
         if reached >= next {
             return self.confirm(reached, unconfirmed.get());
         }
+        self.fence.before_revision(self.revision()).await?;
         unconfirmed.update(|last| last.max(next));
         let reused = self.leases.reused(self.queue.borrow()[0].leases(), next);
         self.leases.revoke_all(reused, i64::MAX).await?;

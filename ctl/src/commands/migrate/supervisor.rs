@@ -1,18 +1,23 @@
 //! Reports a migration's lag, verifies it from time to time, and makes its last step. It never switches clients.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use tokio::sync::Mutex;
 
-use super::comparison;
+use super::comparison::{self, Compaction};
+use super::expiries::only_expiries_after;
+use super::fence::{Fence, check_not_after};
 use super::leases::LeaseMirror;
+use super::records::Records;
 use super::replay::Replayer;
-use super::retry::{poll, retried};
+use super::retry::{self, poll, retried, warn};
+use super::status::Status;
 use super::users::{Users, have_changed};
 use crate::client::Client;
 use crate::commands::cluster::alarm;
-use crate::commands::support::interrupts::Interrupts;
+use crate::commands::support::interrupts::{Interrupt, Interrupts};
 use crate::commands::support::revisions;
 use crate::failure::{self, Cause, Failure};
 use crate::go;
@@ -25,18 +30,80 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The old cluster's clients count as stopped after this long without a write.
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
 
+/// The result of the last step: the clients can be switched over.
+pub struct Finished {
+    promotion: Promotion,
+    users_differ: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Promotion {
+    Now,
+    /// The command may be run again: by a script, by a supervisor after SIGTERM, or to copy the users.
+    ByOperator,
+}
+
+impl Finished {
+    /// Call it once the replay has stopped.
+    pub async fn conclude(self, new: &Client) -> Result<(), Failure> {
+        if self.promotion == Promotion::Now {
+            let promoted = retried(async || Records::read(new).await?.promote(new).await).await;
+            promoted.map_err(|failure| {
+                let failure = failure.map(|why| format!("cannot promote the new cluster: {why}"));
+                failure.with_hint("run this again right away, without --data-dir")
+            })?;
+            line("The new cluster is promoted: `migrate` will never write to it again.")?;
+        } else {
+            eprintln!(
+                "Note: when you switch, run `instarctl promote` with the new cluster's endpoints."
+            );
+        }
+        let when = if self.users_differ { "as soon as the users match" } else { "now" };
+        line(format!(
+            "Switch the clients over {when}: from here on they must renew their own leases."
+        ))
+    }
+}
+
 pub struct Migration<'a> {
     pub old: &'a Client,
     pub new: &'a Client,
     pub leases: &'a LeaseMirror<'a>,
     pub replayer: &'a Replayer<'a>,
+    pub fence: &'a Fence<'a>,
+    pub status: &'a Status<'a>,
     pub users: Users<'a>,
     pub verify_every: Duration,
     /// The last compaction that was repeated, or 1. A comparison holds it, because the hashes depend on it.
     pub compacted: Mutex<i64>,
+    pub warned_of_rest: Cell<Option<Instant>>,
 }
 
 impl Migration<'_> {
+    /// Fails once the new cluster is promoted, or has a revision that the old one has not sent. The replay would
+    /// notice that only at its next write, and leases would be renewed until then.
+    pub async fn guard(&self, records_rests: bool) -> Result<Infallible, Failure> {
+        loop {
+            let records = self.fence.check().await?;
+            check_not_after(&records, self.replayer.last_received())?;
+            if records_rests && self.replayer.since_last_write() >= retry::INTERVAL {
+                self.rest(&records).await;
+            }
+            tokio::time::sleep(retry::INTERVAL).await;
+        }
+    }
+
+    /// A failure, such as a full quota, must not end the replay.
+    async fn rest(&self, records: &Records) {
+        let revisions = || [self.replayer.revision(), self.replayer.last_received()];
+        let is_resting = || revisions() == [records.revision; 2];
+        if let Err(failure) = self.fence.rest(records, is_resting).await {
+            let mut warned = self.warned_of_rest.get();
+            warn("cannot record the revision of the replay", &failure, &mut warned);
+            self.warned_of_rest.set(warned);
+        }
+    }
+
     pub async fn sync_leases(&self) -> Result<(), Failure> {
         self.leases.sync(async |revision| self.replayer.wait_for(revision).await).await
     }
@@ -45,6 +112,7 @@ impl Migration<'_> {
         let mut compacted = self.compacted.lock().await;
         if let Some(revision) = comparison::compaction_after(self.old, *compacted).await? {
             let revision = revision.min(self.replayer.revision());
+            self.fence.before_write().await?;
             comparison::compact(self.new, revision).await?;
             *compacted = revision;
         }
@@ -54,7 +122,9 @@ impl Migration<'_> {
     /// Call it only after a comparison has shown that the new cluster is the copy.
     async fn sync_users(&self) -> Result<(), Failure> {
         match &self.users {
-            Users::Followed(users) => retried(async || users.sync().await).await,
+            Users::Followed(users) => {
+                retried(async || users.sync(async || self.fence.before_write().await).await).await
+            }
             Users::Dropped | Users::FromSnapshot => Ok(()),
         }
     }
@@ -69,7 +139,7 @@ impl Migration<'_> {
 
     /// Reports progress, and returns when the clients can be switched over. Without
     /// `--until-level`, the operator decides when.
-    pub async fn supervise(&self, until_synced: bool) -> Result<(), Failure> {
+    pub async fn supervise(&self, until_synced: bool) -> Result<Finished, Failure> {
         let began = Instant::now();
         let first = self.replayer.revision();
         let synced = self.sync_and_verify().await?;
@@ -79,10 +149,14 @@ impl Migration<'_> {
             synced - first
         ))?;
         if until_synced {
-            while !self.is_final().await? {}
-            return self.finish().await;
+            loop {
+                if let Some(agreed) = self.final_revision().await? {
+                    return self.finish(agreed, Promotion::ByOperator).await;
+                }
+            }
         }
         self.sync_users().await?;
+        self.rest(&self.fence.check().await?).await;
         let interrupts = Interrupts::install()?;
         line("HashKV matches. Still replaying writes and renewing the new cluster's leases.")?;
         line(
@@ -95,20 +169,23 @@ impl Migration<'_> {
     }
 
     /// Runs until the operator interrupts, then checks whether the clients can be switched over.
-    async fn until_switched(&self, mut interrupts: Interrupts) -> Result<(), Failure> {
+    async fn until_switched(&self, mut interrupts: Interrupts) -> Result<Finished, Failure> {
         let mut warned = false;
         loop {
-            tokio::select! {
-                () = interrupts.next() => {}
+            let promotion = tokio::select! {
+                interrupt = interrupts.which() => match interrupt {
+                    Interrupt::CtrlC => Promotion::Now,
+                    Interrupt::Terminate => Promotion::ByOperator,
+                },
                 Err(failure) = self.report_progress() => return Err(failure),
-            }
-            eprintln!("Checking both clusters; both must respond.");
-            let is_final = tokio::select! {
-                () = interrupts.next() => false,
-                is_final = self.is_final() => is_final?,
             };
-            if is_final {
-                return self.finish().await;
+            eprintln!("Checking both clusters; both must respond.");
+            let agreed = tokio::select! {
+                () = interrupts.next() => None,
+                agreed = self.final_revision() => agreed?,
+            };
+            if let Some(agreed) = agreed {
+                return self.finish(agreed, promotion).await;
             }
             // A second interrupt exits in any case.
             if warned {
@@ -124,9 +201,8 @@ impl Migration<'_> {
         }
     }
 
-    async fn finish(&self) -> Result<(), Failure> {
+    async fn finish(&self, at: i64, promotion: Promotion) -> Result<Finished, Failure> {
         let pause = in_milliseconds(self.replayer.since_last_write());
-        let at = self.replayer.revision();
         line(format!(
             "Both clusters are at revision {at} with the same HashKV. The last write was {pause} \
              ago."
@@ -148,10 +224,8 @@ impl Migration<'_> {
                  --until-level; then remove the cause, and run `alarm disarm` there",
             ));
         }
-        let when = if users_differ { "as soon as the users match" } else { "now" };
-        line(format!(
-            "Switch the clients over {when}: from here on they must renew their own leases."
-        ))
+        let promotion = if users_differ { Promotion::ByOperator } else { promotion };
+        Ok(Finished { promotion, users_differ })
     }
 
     /// Periodically prints the current revision, if it has changed.
@@ -195,30 +269,39 @@ impl Migration<'_> {
         loop {
             let synced = self.catch_up().await?;
             let _compacted = self.compacted.lock().await;
-            match retried(async || comparison::compare(self.old, self.new, synced).await).await {
+            self.fence.before_write().await?;
+            match retried(async || {
+                comparison::compare(self.old, self.new, synced, Compaction::Repeat).await
+            })
+            .await
+            {
                 // A client compacted past this revision. Retry at a later one.
                 Err(failure) if failure.cause == Cause::Compacted => {}
                 Err(failure) => return Err(failure),
                 Ok(()) => {
+                    self.status.note_comparison();
                     return comparison::revision_of_copy(self.old, self.new).await.map(|_| synced);
                 }
             }
         }
     }
 
-    /// Whether writes to the old cluster have stopped and the new cluster has all of them.
-    async fn is_final(&self) -> Result<bool, Failure> {
+    /// The revision at which both clusters agree, if the old cluster's clients have stopped writing. Its leases
+    /// may still expire, and so will their copies.
+    async fn final_revision(&self) -> Result<Option<i64>, Failure> {
+        let is_quiet_after =
+            async |revision| retried(async || only_expiries_after(self.old, revision).await).await;
         // This comes first, because the replay may never catch up with clients that still write.
         let last = revision(self.old).await?;
         tokio::time::sleep(QUIET_PERIOD).await;
-        if revision(self.old).await? != last {
-            return Ok(false);
+        if !is_quiet_after(last).await? {
+            return Ok(None);
         }
         self.catch_up().await?;
         self.sync_users().await?;
         let agreed = self.sync_and_verify().await?;
         retried(async || self.sync_leases().await).await?;
-        Ok(revision(self.old).await? == agreed)
+        Ok(is_quiet_after(agreed).await?.then_some(agreed))
     }
 }
 

@@ -80,7 +80,11 @@ impl<'a> UserMirror<'a> {
         Ok(())
     }
 
-    pub async fn sync(&self) -> Result<(), Failure> {
+    /// `may_write` is asked after the reads, which can wait through an outage.
+    pub async fn sync(
+        &self,
+        may_write: impl AsyncFn() -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         let mut agreed = self.agreed.lock().await;
         let [old, new] = [self.old_status().await?, status(self.new).await?];
         // If the old cluster has never had users, those of the new one are the operator's.
@@ -98,6 +102,7 @@ impl<'a> UserMirror<'a> {
             let hint = "unless the endpoints are swapped, remove them there, or omit --follow-auth to keep them";
             return Err(Failure::error(message).with_hint(hint));
         }
+        may_write().await?;
         if new.0 && !old.0 {
             rpc!(self.new, Idempotent, auth.auth_disable(pb::AuthDisableRequest {}))?;
         }

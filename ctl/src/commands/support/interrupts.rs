@@ -4,6 +4,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interrupt {
+    CtrlC,
+    Terminate,
+}
+
 /// A stream of SIGINT and SIGTERM signals.
 #[derive(Debug)]
 pub struct Interrupts {
@@ -20,9 +26,14 @@ impl Interrupts {
     }
 
     pub async fn next(&mut self) {
+        self.which().await;
+    }
+
+    /// Like `next`, and returns the signal.
+    pub async fn which(&mut self) -> Interrupt {
         tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => Interrupt::CtrlC,
+            _ = self.terminate.recv() => Interrupt::Terminate,
         }
     }
 }

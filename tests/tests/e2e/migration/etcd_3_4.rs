@@ -15,7 +15,7 @@ use crate::restore::{AS_ROOT, Content, migrate_arguments, restored};
 use crate::takeover::facts::{ALICE, PAST, alice_must_be_confined, populate, set_alarm};
 use crate::takeover::{etcd, without};
 
-const SWITCH: &str = "Switch the clients over now";
+const SWITCH: &str = "Switch the clients over ";
 const USERS_CHANGED: &str = "Users or roles of the old cluster have changed";
 
 fn resume(old: &Cluster, new: &Cluster) -> Result<Ctl> {
@@ -41,6 +41,7 @@ pub async fn etcd_3_4_is_migrated(ctx: TestContext) -> Result<Verdict> {
 
     // Auto-compaction leaves an idle cluster like this.
     client.put("last", "").await?;
+    resume(&old, &new)?.succeeds(&[""; 0]).await?;
     client.compact(revision(&client).await?).await?;
     client.add_user(ALICE.0, ALICE.1).await?;
     let printed = resume(&old, &new)?.succeeds(&[""; 0]).await?;

@@ -124,10 +124,7 @@ pub async fn live_cluster_is_migrated(ctx: TestContext) -> Result<Verdict> {
     let expected = Content::of(&old, past).await?;
     Content::of(&cluster.client(1), past).await?.must_equal(&expected)?;
     ensure!(expected.keys.len() as u64 == KEYS + 11, "{} keys", expected.keys.len());
-    // A second run detects writes that went only to the new cluster.
-    cluster.client(0).put("own", "1").await?;
-    cluster.client(0).put("own", "2").await?;
     let again = migrate_arguments(&etcd, &cluster, false);
-    Ctl::instarctl()?.fails(&again, "the new cluster is at revision").await?;
+    Ctl::instarctl()?.fails(&again, "the new cluster is promoted").await?;
     Ok(Verdict::Passed)
 }

@@ -39,9 +39,35 @@ impl Migration {
         found.with_context(|| format!("migrate never printed {expected:?}"))?
     }
 
+    /// Waits for the exit, which must have this status and this text on stderr.
+    pub async fn must_fail(self, code: i32, text: &str) -> Result<()> {
+        let ended = tokio::time::timeout(LINE_TIMEOUT, self.child.wait_with_output()).await;
+        let ended = ended.context("migrate keeps running")??;
+        let has_text = String::from_utf8_lossy(&ended.stderr).contains(text);
+        ensure!(ended.status.code() == Some(code) && has_text, "{ended:?}");
+        Ok(())
+    }
+
+    /// Waits for a line on stderr.
+    pub async fn expect_log(&mut self, expected: &str) -> Result<()> {
+        let log = self.child.stderr.as_mut().context("standard error")?;
+        // A larger buffer would swallow the next lines.
+        let mut lines = BufReader::with_capacity(1, log).lines();
+        let reading = async {
+            while !lines.next_line().await?.context("migrate has exited")?.contains(expected) {}
+            Ok(())
+        };
+        let found = tokio::time::timeout(LINE_TIMEOUT, reading).await;
+        found.with_context(|| format!("migrate never logged {expected:?}"))?
+    }
+
     pub fn interrupt(&self) -> Result<()> {
+        self.signal(Signal::SIGINT)
+    }
+
+    pub fn signal(&self, signal: Signal) -> Result<()> {
         let id = i32::try_from(self.child.id().context("migrate has exited")?)?;
-        kill(Pid::from_raw(id), Signal::SIGINT).context("interrupt migrate")
+        kill(Pid::from_raw(id), signal).context("signal migrate")
     }
 
     /// Makes the last step, once the clients have stopped.

@@ -76,6 +76,6 @@ async fn run(ctx: TestContext, from: Program, to: Program) -> Result<Verdict> {
     new.client(0).authenticate("c", "two").await?;
     new.client(0).as_user("a", "two").await?.put("k", "").await?;
     old.client(0).as_user("root", "secret").await?.put("other", "").await?;
-    migrate.fails("--until-level", "is not a copy of the old one").await?;
+    migrate.fails("--until-level", "the new cluster is promoted").await?;
     Ok(Verdict::Passed)
 }

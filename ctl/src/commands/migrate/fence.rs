@@ -1,0 +1,86 @@
+//! Stops the replay's writes once the new cluster is promoted, and keeps the record of a rest true (`records`).
+
+use std::cell::Cell;
+use std::time::Instant;
+
+use tokio::sync::Mutex;
+
+use super::records::{CHECK_VALIDITY, Records, Rest};
+use super::retry::retried;
+use crate::client::Client;
+use crate::failure::Failure;
+
+/// The hint for a copy that can no longer equal the original.
+pub const START_OVER: &str = "start over with new data directories";
+pub const OWN_WRITES: &str = "another client wrote to the new cluster, or its leases expired";
+
+/// Fails if the new cluster has a revision after the last that the replay can have written.
+pub fn check_not_after(records: &Records, last: i64) -> Result<(), Failure> {
+    if records.revision <= last {
+        return Ok(());
+    }
+    let found = records.revision;
+    let message = format!("the new cluster is at revision {found}, and the replay only at {last}");
+    let hint = format!("unless a second `migrate` runs, {OWN_WRITES}: {START_OVER}");
+    Err(Failure::error(message).with_hint(hint))
+}
+
+pub struct Fence<'a> {
+    new: &'a Client,
+    /// When the last check began that found no promotion.
+    checked: Cell<Option<Instant>>,
+    /// Whether the record of a rest may exist. The lock orders its grant and its revocation.
+    may_rest: Mutex<bool>,
+}
+
+impl<'a> Fence<'a> {
+    pub fn new(new: &'a Client) -> Self {
+        Self { new, checked: Cell::default(), may_rest: Mutex::new(true) }
+    }
+
+    /// Fails if the new cluster is promoted.
+    pub async fn check(&self) -> Result<Records, Failure> {
+        let began = Instant::now();
+        let records = retried(async || Records::read(self.new).await).await?;
+        records.check_not_promoted()?;
+        self.checked.set(Some(began));
+        Ok(records)
+    }
+
+    /// Call it before a write that makes no revision.
+    pub async fn before_write(&self) -> Result<(), Failure> {
+        if self.checked.get().is_none_or(|it| it.elapsed() >= CHECK_VALIDITY) {
+            self.check().await?;
+        }
+        Ok(())
+    }
+
+    /// Call it before a write that makes a revision. The new cluster has confirmed all up to `replayed`.
+    pub async fn before_revision(&self, replayed: i64) -> Result<(), Failure> {
+        let mut may_rest = self.may_rest.lock().await;
+        if *may_rest {
+            let records = self.check().await?;
+            // Nothing is in flight after a rest.
+            check_not_after(&records, replayed)?;
+            if records.rest() != Rest::Unrecorded {
+                retried(async || records.end_rest(self.new).await).await?;
+            }
+            *may_rest = false;
+        }
+        self.before_write().await
+    }
+
+    /// Records a rest at the revision of `records`, if `is_resting` holds once no revision can begin.
+    pub async fn rest(
+        &self,
+        records: &Records,
+        is_resting: impl Fn() -> bool,
+    ) -> Result<(), Failure> {
+        let mut may_rest = self.may_rest.lock().await;
+        if records.rest() == Rest::AtThisRevision || !is_resting() {
+            return Ok(());
+        }
+        *may_rest = true;
+        records.record_rest(self.new).await
+    }
+}

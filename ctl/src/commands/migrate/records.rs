@@ -1,0 +1,159 @@
+//! What `migrate` records in the new cluster: that it is promoted, and the revision at which the replay rests.
+//!
+//! Each record is a lease without keys. etcd stores those durably too, and they change no key, no revision and no
+//! HashKV. A record's ID ends with part of its cluster's ID, so a record that arrives in a snapshot does not count
+//! in the restored cluster. `docs/on-disk-format.md` has the format.
+//!
+//! Invariants:
+//! - A cluster's own promotion is never revoked.
+//! - While the record of a rest exists, `migrate` writes no revision. So any later revision is a client's.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::etcdserverpb as pb;
+
+use crate::client::Client;
+use crate::commands::rpc;
+use crate::commands::support::revisions;
+use crate::failure::{self, Cause, Failure};
+
+/// A process writes only if it has looked for a promotion within this time.
+pub const CHECK_VALIDITY: Duration = Duration::from_secs(2);
+
+/// "promo" and "promn" in ASCII.
+const PROMOTION: i64 = 0x70_726f_6d6f;
+const REST: i64 = 0x70_726f_6d6e;
+const CLUSTER_BITS: u32 = 24;
+/// 100 years. etcd 3.4 cannot represent an expiry after the year 2262.
+const TTL_S: i64 = 3_153_600_000;
+/// The TTL of a rest exceeds `TTL_S` by its revision, modulo this.
+const REVISIONS: i64 = 1 << 30;
+
+/// A cluster's revision and its records.
+pub struct Records {
+    pub revision: i64,
+    cluster_id: u64,
+    is_promoted: bool,
+    rest_ttl_s: Option<i64>,
+}
+
+/// What the record of a rest says about the cluster's revision.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Rest {
+    Unrecorded,
+    AtThisRevision,
+    AtAnotherRevision,
+}
+
+impl Records {
+    pub async fn read(client: &Client) -> Result<Self, Failure> {
+        let key = Bytes::from_static(b"\0");
+        let request = pb::RangeRequest { key, count_only: true, ..Default::default() };
+        let pb::ResponseHeader { revision, cluster_id, .. } =
+            rpc!(client, Read, kv.range(request))?.header.unwrap_or_default();
+        let (promotion, rest_ttl_s) = tokio::try_join!(
+            granted_ttl(client, id(PROMOTION, cluster_id)),
+            granted_ttl(client, id(REST, cluster_id))
+        )?;
+        Ok(Self { revision, cluster_id, is_promoted: promotion.is_some(), rest_ttl_s })
+    }
+
+    pub fn check_not_promoted(&self) -> Result<(), Failure> {
+        if !self.is_promoted {
+            return Ok(());
+        }
+        let message =
+            "the new cluster is promoted, so `migrate` no longer writes to it or renews its leases";
+        Err(Failure::new(failure::PROMOTED, message).with_hint(
+            "remove this command from its supervisor. A new standby needs new data directories; if it has \
+             the peer URLs of a promoted cluster, restore it with another --initial-cluster-token",
+        ))
+    }
+
+    pub fn rest(&self) -> Rest {
+        match self.rest_ttl_s {
+            None => Rest::Unrecorded,
+            Some(ttl) if ttl == rest_ttl_s(self.revision) => Rest::AtThisRevision,
+            Some(_) => Rest::AtAnotherRevision,
+        }
+    }
+
+    /// Records that the replay rests at the revision that was read.
+    pub async fn record_rest(&self, client: &Client) -> Result<(), Failure> {
+        if self.rest_ttl_s.is_some() {
+            self.end_rest(client).await?;
+        }
+        grant(client, id(REST, self.cluster_id), rest_ttl_s(self.revision)).await
+    }
+
+    pub async fn end_rest(&self, client: &Client) -> Result<(), Failure> {
+        revoke(client, id(REST, self.cluster_id)).await
+    }
+
+    /// Can be repeated.
+    pub async fn promote(&self, client: &Client) -> Result<(), Failure> {
+        grant(client, id(PROMOTION, self.cluster_id), TTL_S).await?;
+        self.end_rest(client).await?;
+        self.remove_inherited(client).await
+    }
+
+    /// Revokes the records of other clusters. They would count again in a later copy at those clusters' URLs.
+    pub async fn remove_inherited(&self, client: &Client) -> Result<(), Failure> {
+        let own = [PROMOTION, REST].map(|kind| id(kind, self.cluster_id));
+        for id in all_leases(client).await? {
+            if is_record(id) && !own.contains(&id) {
+                revoke(client, id).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A cluster's leases, without the records.
+pub async fn client_leases(client: &Client) -> Result<BTreeSet<i64>, Failure> {
+    Ok(all_leases(client).await?.filter(|id| !is_record(*id)).collect())
+}
+
+async fn all_leases(client: &Client) -> Result<impl Iterator<Item = i64>, Failure> {
+    // etcd lists the leases of the member, which may lag.
+    revisions::current(client).await?;
+    let listed = rpc!(client, Read, lease.lease_leases(pb::LeaseLeasesRequest {}))?;
+    Ok(listed.leases.into_iter().map(|lease| lease.id))
+}
+
+fn id(kind: i64, cluster_id: u64) -> i64 {
+    (kind << CLUSTER_BITS) | (cluster_id % (1 << CLUSTER_BITS)).cast_signed()
+}
+
+fn is_record(id: i64) -> bool {
+    [PROMOTION, REST].contains(&(id >> CLUSTER_BITS))
+}
+
+fn rest_ttl_s(revision: i64) -> i64 {
+    TTL_S + revision % REVISIONS
+}
+
+/// `None` if the lease does not exist.
+pub async fn granted_ttl(client: &Client, id: i64) -> Result<Option<i64>, Failure> {
+    let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+    let ttl = rpc!(client, Read, lease.lease_time_to_live(request))?.granted_ttl;
+    Ok(Some(ttl).filter(|ttl| *ttl > 0))
+}
+
+/// Does nothing if the lease exists.
+pub async fn grant(client: &Client, id: i64, ttl: i64) -> Result<(), Failure> {
+    match rpc!(client, Idempotent, lease.lease_grant(pb::LeaseGrantRequest { id, ttl })) {
+        Err(failure) if failure.cause != Cause::LeaseExists => Err(failure),
+        _ => Ok(()),
+    }
+}
+
+/// Does nothing unless the lease exists.
+pub async fn revoke(client: &Client, id: i64) -> Result<(), Failure> {
+    match rpc!(client, Idempotent, lease.lease_revoke(pb::LeaseRevokeRequest { id })) {
+        Err(failure) if failure.cause != Cause::LeaseNotFound => Err(failure),
+        _ => Ok(()),
+    }
+}

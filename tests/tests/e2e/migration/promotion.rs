@@ -1,0 +1,158 @@
+//! Once clients use the copy, `migrate` neither writes to it nor renews its leases: with a promotion, or without.
+
+use anyhow::{Result, ensure};
+use nix::sys::signal::Signal;
+use tests::case::{TestContext, Verdict};
+use tests::client::Client;
+use tests::cluster::{Cluster, ClusterSpec, Program};
+use tests::ctl::Ctl;
+use tests::wait::until;
+use tests::{needs_etcd, needs_instar};
+
+use super::process::Migration;
+use super::revision;
+use crate::restore::restored;
+
+pub const PROMOTED: i32 = 121;
+
+/// Two clusters of one member each.
+pub struct Pair {
+    pub old: Cluster,
+    pub new: Cluster,
+}
+
+impl Pair {
+    /// Restores a snapshot of `old` as a cluster of `program`.
+    pub async fn copy(ctx: &TestContext, old: Cluster, program: Program) -> Result<Self> {
+        let directory = ctx.directory.join(format!("copy-{program:?}"));
+        let backup = directory.with_extension("db");
+        Ctl::instarctl()?.with_long_timeouts().of(&old.members[0]).save(&backup).await?;
+        Ok(Self { old, new: restored(program, 1, &directory, &backup, &[]).await? })
+    }
+
+    /// An empty Instar cluster, and etcd as its copy.
+    pub async fn start(ctx: &TestContext) -> Result<Self> {
+        let old = ClusterSpec::new(Program::Instar, 1, &ctx.directory.join("old")).start().await?;
+        Self::copy(ctx, old, Program::Etcd).await
+    }
+
+    pub fn migrate(&self) -> Result<Ctl> {
+        let ctl = Ctl::instarctl()?.with_long_timeouts().of(&self.old.members[0]);
+        Ok(ctl.flags(&["migrate", &self.new.members[0].address]))
+    }
+
+    pub async fn follow(&self, flags: &[&str]) -> Result<Migration> {
+        let mut migration = Migration::start(&self.migrate()?.flags(flags))?;
+        migration.expect_line("To switch over").await?;
+        Ok(migration)
+    }
+
+    pub async fn wait_level(&self) -> Result<()> {
+        let goal = revision(&self.old.client(0)).await?;
+        until("the copy is level", async || Ok(revision(&self.new.client(0)).await? >= goal)).await
+    }
+
+    pub async fn promote(&self) -> Result<()> {
+        let ctl = Ctl::instarctl()?.with_long_timeouts();
+        ctl.succeeds(&["promote", &self.new.members[0].address]).await.map(drop)
+    }
+}
+
+async fn revision_and_hash(client: &Client) -> Result<(i64, i64, u32)> {
+    let hash = client.hash_kv(0).await?;
+    Ok((revision(client).await?, hash.compact_revision, hash.hash))
+}
+
+pub async fn promotion_is_final_and_not_inherited(ctx: TestContext) -> Result<Verdict> {
+    needs_etcd!();
+    needs_instar!(ctx);
+    let mut pair = Pair::start(&ctx).await?;
+    pair.old.client(0).put("key", "copied").await?;
+    // A supervisor sends this for a restart.
+    let mut migration = pair.follow(&[]).await?;
+    migration.signal(Signal::SIGTERM)?;
+    migration.expect_line("Switch the clients over").await?;
+    let migration = pair.follow(&[]).await?;
+    let before = revision_and_hash(&pair.new.client(0)).await?;
+    pair.promote().await?;
+    pair.old.client(0).put("key", "forgotten client").await?;
+    migration.must_fail(PROMOTED, "is promoted").await?;
+
+    pair.new.members[0].kill();
+    pair.new.members[0].start().await?;
+    for flags in ["--until-level", "--renew-only"] {
+        Migration::start(&pair.migrate()?.flags(flags))?.must_fail(PROMOTED, "is promoted").await?;
+    }
+    pair.old.kill_all();
+    Migration::start(&pair.migrate()?)?.must_fail(PROMOTED, "is promoted").await?;
+    ensure!(revision_and_hash(&pair.new.client(0)).await? == before, "the copy has changed");
+
+    // The snapshot of a promoted cluster has its record.
+    let inherited = pair.new.client(0).leases().await?;
+    let next = Pair::copy(&ctx, pair.new, Program::Instar).await?;
+    next.follow(&[]).await?.finish().await?;
+    let own = next.new.client(0).leases().await?;
+    ensure!(inherited.len() == 1 && own.len() == 1 && own != inherited, "{own:x?}, {inherited:x?}");
+    Migration::start(&next.migrate()?)?.must_fail(PROMOTED, "is promoted").await?;
+    Ok(Verdict::Passed)
+}
+
+/// The clusters differ only in one value, after the keys that a quick check compares.
+pub async fn used_copy_is_never_overwritten(ctx: TestContext) -> Result<Verdict> {
+    needs_etcd!();
+    needs_instar!(ctx);
+    let old = ClusterSpec::new(Program::Instar, 1, &ctx.directory.join("old")).start().await?;
+    super::put_all(&old.client(0), 1, |it| it < 1_200 && it % super::LEASED_EVERY != 0).await?;
+    old.client(0).put("leader", "first").await?;
+    let pair = Pair::copy(&ctx, old, Program::Etcd).await?;
+    let (old, new) = (pair.old.client(0), pair.new.client(0));
+    for _ in 0..2 {
+        old.put("leader", "first").await?;
+    }
+    new.put("leader", "second").await?;
+    let before = revision_and_hash(&new).await?;
+    pair.migrate()?.fails(&[""; 0], "HashKV differs").await?;
+    old.compact(5).await?;
+    pair.migrate()?.fails(&[""; 0], "the keys differ").await?;
+    new.put("own", "").await?;
+    new.put("own", "").await?;
+    pair.migrate()?.fails(&[""; 0], "the new cluster is at revision").await?;
+    ensure!(new.get("leader").await?.kvs[0].value == "second", "the write is undone");
+    ensure!(new.hash_kv(before.0).await?.hash == before.2, "the history has changed");
+    Ok(Verdict::Passed)
+}
+
+/// The old cluster is down throughout. Each client of the copy takes one lock, and dies.
+pub async fn used_copy_loses_its_dead_locks(ctx: TestContext) -> Result<Verdict> {
+    needs_etcd!();
+    needs_instar!(ctx);
+    let mut pair = Pair::start(&ctx).await?;
+    let new = pair.new.client(0);
+    let lock = async |lease| {
+        new.grant(lease, 5).await?;
+        anyhow::Ok(new.put_leased("lock", lease).await.map(drop)?)
+    };
+    let migration = pair.follow(&[]).await?;
+    let mut renewer = Migration::start(&pair.migrate()?.flags("--renew-only"))?;
+    pair.old.kill_all();
+    lock(1).await?;
+    migration.must_fail(1, "another client wrote to the new cluster").await?;
+    renewer.expect_log("no lease is renewed").await?;
+    let is_free = async || Ok(new.get("lock").await?.count == 0);
+    let mut restarted = Migration::start(&pair.migrate()?.flags("--keep-waiting"))?;
+    restarted.expect_log("no lease is renewed").await?;
+    until("the lock expires", is_free).await?;
+    drop((renewer, restarted));
+
+    // As if the command had been killed while it replayed.
+    for record in new.leases().await? {
+        new.revoke(record).await?;
+    }
+    let first = Migration::start(&pair.migrate()?.flags("--keep-waiting"))?;
+    until("it records the revision", async || Ok(!new.leases().await?.is_empty())).await?;
+    drop(first);
+    lock(2).await?;
+    let _second = Migration::start(&pair.migrate()?.flags("--keep-waiting"))?;
+    until("the second lock expires", is_free).await?;
+    Ok(Verdict::Passed)
+}
