@@ -12,6 +12,7 @@ pub mod history;
 pub mod key_file;
 pub mod kv;
 pub mod lease;
+pub mod local_etcd;
 pub mod machine;
 pub mod migrate;
 pub mod module;

@@ -3,51 +3,120 @@
 //! Each is one line of JSON. A [`Job`] comes first, and then [`Round`]s. Each gets one [`Reply`].
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use instar_config::{Config, ConfigError, Invocation};
+use instar_config::{Config, ConfigError, OtherSettings};
 use prost::Message;
 use proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize};
 
+/// The symbolic links that a path may pass, as in Linux.
+const LINKS_MAX: usize = 40;
+
 /// How etcd was started.
-#[derive(Default, Deserialize, Serialize)]
+#[derive(Clone, Default, Deserialize, Serialize)]
 pub struct EtcdFlags {
     pub arguments: Vec<String>,
     pub variables: Vec<(String, String)>,
+    pub paths: Paths,
     /// Where the data directory is on this host, if the flags name it otherwise.
     pub data_dir: Option<PathBuf>,
 }
 
+/// How the paths in etcd's flags relate to those of this process.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Paths {
+    #[default]
+    Same,
+    /// For each volume of a Pod, its path in the container and its path on the host.
+    Volumes(Vec<(PathBuf, PathBuf)>),
+    /// The root of a process, and its working directory below that root.
+    Process { root: PathBuf, working_directory: PathBuf },
+}
+
+impl Paths {
+    /// The path under which this process finds a file of etcd's.
+    pub fn locate(&self, path: &Path) -> PathBuf {
+        match self {
+            Self::Same => path.to_owned(),
+            Self::Volumes(volumes) => {
+                let below = volumes
+                    .iter()
+                    .filter_map(|(inner, host)| Some((host, path.strip_prefix(inner).ok()?)));
+                match below.min_by_key(|(_, rest)| rest.as_os_str().len()) {
+                    Some((host, rest)) => host.iter().chain(rest).collect(),
+                    None => path.to_owned(),
+                }
+            }
+            Self::Process { root, working_directory } if root == Path::new("/") => {
+                working_directory.join(path)
+            }
+            Self::Process { root, working_directory } => {
+                resolve_below(root, &working_directory.join(path))
+            }
+        }
+    }
+}
+
+/// Follows links as if `root` were the root directory. The kernel would start an absolute link at this process's root.
+fn resolve_below(root: &Path, path: &Path) -> PathBuf {
+    let mut resolved = root.to_owned();
+    let mut rest = Vec::from_iter(path.iter().rev().map(OsString::from));
+    let mut links = 0;
+    while let Some(name) = rest.pop() {
+        if name == "/" {
+            root.clone_into(&mut resolved);
+        } else if name == ".." {
+            if resolved != root {
+                resolved.pop();
+            }
+        } else if links < LINKS_MAX
+            && let Ok(target) = resolved.join(&name).read_link()
+        {
+            links += 1;
+            rest.extend(target.iter().rev().map(OsString::from));
+        } else if name != "." {
+            resolved.push(name);
+        }
+    }
+    resolved
+}
+
 impl EtcdFlags {
+    pub fn settings(&self) -> Result<OtherSettings, ConfigError> {
+        let arguments = self.arguments.iter().map(OsString::from);
+        let variables = self.variables.iter().map(|(name, value)| (name.into(), value.into()));
+        OtherSettings::read(arguments, variables, &|path| self.paths.locate(path))
+    }
+
     /// `None` if they start no server.
     pub fn config(&self) -> Result<Option<Config>, ConfigError> {
-        let mut arguments = Vec::from_iter(self.arguments.iter().map(OsString::from));
-        let mut variables = self.variables.clone();
-        // Some flags are checked only for a member without data.
-        if let Some(directory) = &self.data_dir {
-            arguments.extend(["--data-dir".into(), directory.into()]);
-            variables.retain(|(name, _)| name != "ETCD_DATA_DIR");
-        }
-        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
-        let Invocation::Serve(config) = Config::from_args_and_environment(arguments, variables)?
-        else {
-            return Ok(None);
-        };
-        let data_dir = self.data_dir.clone().unwrap_or(config.data_dir.clone());
-        Ok(Some(Config { data_dir, ..*config }))
+        let settings = self.settings()?;
+        let locate = |path: &Path| self.paths.locate(path);
+        let data_dir = self.data_dir.clone().unwrap_or_else(|| locate(&settings.data_dir()));
+        settings.config(&locate, &data_dir)
     }
 }
 
 #[derive(Deserialize, Serialize)]
 pub struct Job {
     pub flags: EtcdFlags,
-    /// Holds a snapshot named `db`, and takes all other files.
+    /// Takes all files that the job writes.
     pub scratch: PathBuf,
-    /// The member that has sent the snapshot.
-    pub member_id: u64,
-    /// A state machine to use in place of the built-in one.
-    pub machine: Option<PathBuf>,
+    pub task: Task,
+}
+
+#[derive(Deserialize, Serialize)]
+pub enum Task {
+    /// Makes those checks of a take-over that need no snapshot.
+    Check,
+    /// Makes all checks, and converts the snapshot named `db` in the scratch directory.
+    Convert {
+        /// The member that has sent the snapshot.
+        member_id: u64,
+        /// A state machine to use in place of the built-in one.
+        machine: Option<PathBuf>,
+    },
 }
 
 /// Asks for a replay up to an entry that etcd has committed.
@@ -100,6 +169,8 @@ pub struct Hash {
 
 #[derive(Deserialize, Serialize)]
 pub enum Reply {
+    /// No check of [`Task::Check`] has failed.
+    Checked,
     Converted {
         revision: u64,
     },
@@ -113,4 +184,27 @@ pub enum Reply {
     Refused(String),
     /// Why the rehearsal itself cannot go on.
     Failed(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn paths_of_a_container_stay_below_its_root() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        fs::create_dir_all(root.join("srv/etcd")).unwrap();
+        symlink("/srv/etcd", root.join("absolute")).unwrap();
+        symlink("../../../srv", root.join("srv/relative")).unwrap();
+        symlink("/loop", root.join("loop")).unwrap();
+        let paths = Paths::Process { root: root.to_owned(), working_directory: "/srv".into() };
+        for path in ["/absolute/db", "etcd/db", "./relative/etcd/db", "/../absolute/../etcd/db"] {
+            assert_eq!(paths.locate(path.as_ref()), root.join("srv/etcd/db"), "{path}");
+        }
+        assert_eq!(paths.locate("/loop".as_ref()), root.join("loop"));
+    }
 }

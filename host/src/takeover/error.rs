@@ -31,9 +31,21 @@ pub enum TakeoverError {
     OriginalRuns(String),
     #[error(
         "cannot take over etcd's data: its member has the peer URL {0}, which does not lead to this \
-         process; to replace that member, keep its host, flags and certificates; {FOR_A_COPY}"
+         process; to replace that member, keep its host, flags and certificates; if the member has moved, \
+         run `member update`; {FOR_A_COPY}"
     )]
     OtherAddress(String),
+    #[error(
+        "cannot take over etcd's data: --force-new-cluster is set, and would split this member from the \
+         other voters ({others}); remove the flag, or if those voters are lost for good, first start etcd \
+         once with it"
+    )]
+    Forced { others: usize },
+    #[error(
+        "cannot take over etcd's data: {0} belongs to RKE2 or k3s, which read etcd's database file \
+         themselves and would not start again; run Instar as a separate cluster (see docs/deployment.md)"
+    )]
+    Rancher(PathBuf),
     #[error("{0} is in use; stop etcd first, or give this member another --wal-dir")]
     WalInUse(PathBuf),
     #[error("--wal-dir is unusable: {0}")]

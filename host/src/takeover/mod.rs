@@ -86,6 +86,14 @@ fn run_with(
     let directory = TakeoverDir::lock(&config.data_dir, config.wal_dir.as_deref())?;
     let mut record = directory.record()?;
     if !record.is_chosen {
+        if config.force_new_cluster && !directory.is_fenced() {
+            let (snap, wal) = directory.etcd_directories();
+            let flags = Flags { max_learners: config.max_learners, force_new_cluster: false };
+            let etcd = EtcdMember::read(&snap, &wal, flags)?;
+            if check_own_address(config, &etcd, peers, connector, signals)?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
         let etcd = read(config, &directory, free_bytes)?;
         if !config.force_new_cluster
             && !directory.is_fenced()
@@ -131,7 +139,14 @@ fn check_own_address(
     let runtime = Runtime::new()?;
     let checked = runtime.block_on(async {
         let stop_signal = signals.listen()?;
-        let check = own_address::check(config, etcd, listeners.try_clone()?, &peers);
+        let listeners = listeners.try_clone()?;
+        let check = async {
+            if config.force_new_cluster {
+                own_address::check_may_force(config, etcd, listeners, &peers).await
+            } else {
+                own_address::check(config, etcd, listeners, &peers).await
+            }
+        };
         tokio::select! {
             checked = check => checked.map(ControlFlow::Continue),
             () = stop_signal => Ok(ControlFlow::Break(())),

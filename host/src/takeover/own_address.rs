@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::error::TakeoverError;
 use super::forward::EtcdPeers;
 use super::notice::Notice;
+use super::preflight;
 use crate::limits;
 use crate::startup::settings::urls;
 
@@ -33,10 +34,7 @@ pub async fn check(
     listeners: Listeners,
     peers: &EtcdPeers,
 ) -> Result<(), TakeoverError> {
-    let own = match etcd.members.present.get(&etcd.member_id) {
-        Some(own) => own.peer_urls.clone(),
-        None => urls(&config.advertise_peer_urls),
-    };
+    let own = own_urls(config, etcd);
     let others = peer_urls(config, etcd);
     let has_request = Arc::new(AtomicBool::new(false));
     let (noted, acceptor) = (has_request.clone(), listeners.acceptor());
@@ -55,7 +53,7 @@ pub async fn check(
     let (began, mut notice, urls) = (Instant::now(), Notice::default(), own.join(","));
     let is_sole = etcd.members.present.len() == 1;
     // With the member's own flags, the network may only be late.
-    let has_own_flags = Url::same_places(&Url::parse_valid(&own), &config.advertise_peer_urls);
+    let has_own_flags = are_advertised(config, &own);
     loop {
         if runs_etcd(peers, &own).await {
             // The response does not say which member has sent it, and a stale name can lead to another.
@@ -90,6 +88,58 @@ pub async fn check(
         }
         sleep(limits::TAKEOVER_POLL_INTERVAL).await;
     }
+}
+
+/// With `--force-new-cluster`, passes only for a copy or a sole voter. `etcd` has the members as they are stored.
+pub async fn check_may_force(
+    config: &Config,
+    etcd: &EtcdMember,
+    listeners: Listeners,
+    peers: &EtcdPeers,
+) -> Result<(), TakeoverError> {
+    let Err(refusal) = preflight::check_not_forced(config, etcd) else { return Ok(()) };
+    let own = own_urls(config, etcd);
+    if are_advertised(config, &own) {
+        return if runs_etcd(peers, &own).await { Ok(()) } else { Err(refusal) };
+    }
+    match check(config, etcd, listeners, peers).await {
+        Ok(()) => Err(refusal),
+        Err(TakeoverError::OriginalRuns(_) | TakeoverError::OtherAddress(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Predicts the result of both checks while etcd still runs in this member's place.
+pub async fn predict(
+    config: &Config,
+    etcd: &EtcdMember,
+    peers: &EtcdPeers,
+) -> Result<(), TakeoverError> {
+    preflight::check_not_forced(config, etcd)?;
+    let own = own_urls(config, etcd);
+    if etcd.members.present.len() == 1 || runs_etcd(peers, &own).await {
+        return Ok(());
+    }
+    let is_listened = |url: &Url| config.listen_peer_urls.iter().any(|it| it.port() == url.port());
+    if !are_advertised(config, &own) || !Url::parse_valid(&own).iter().any(is_listened) {
+        return Err(TakeoverError::OtherAddress(own.join(",")));
+    }
+    // A host may be unable to reach its own public address.
+    let urls = own.join(",");
+    tracing::warn!(%urls, "this host cannot reach the member's peer URL; the other members must");
+    Ok(())
+}
+
+/// The peer URLs that the cluster has for this member.
+fn own_urls(config: &Config, etcd: &EtcdMember) -> Vec<String> {
+    match etcd.members.present.get(&etcd.member_id) {
+        Some(own) => own.peer_urls.clone(),
+        None => urls(&config.advertise_peer_urls),
+    }
+}
+
+fn are_advertised(config: &Config, own: &[String]) -> bool {
+    Url::same_places(&Url::parse_valid(own), &config.advertise_peer_urls)
 }
 
 /// Those of the other members. The flags may name members that were added after this one's last entry.

@@ -1,5 +1,5 @@
 //! The checks that precede a take-over. They run when the member starts, while etcd usually still
-//! has its quorum.
+//! has its quorum. A rehearsal and `doctor` run the same functions beside a running etcd.
 //!
 //! Invariant: whatever the start that follows the take-over could refuse is refused here, or by the
 //! dry run. After the fence, only the disk or the operating system can fail. Ports, certificates and
@@ -13,6 +13,7 @@ use instar_config::Config;
 use instar_etcd::member::EtcdMember;
 use instar_runtime::Runtime;
 use instar_storage::Identity;
+use instar_storage::takeover::TakeoverDir;
 
 use super::error::TakeoverError;
 use crate::limits;
@@ -30,6 +31,16 @@ pub fn check(
     etcd: &EtcdMember,
     free_bytes: FreeBytes,
 ) -> Result<(), TakeoverError> {
+    check_set_up(config, etcd)?;
+    check_rows_and_space(config, snap, etcd, free_bytes)
+}
+
+/// The checks that do not read the database's rows.
+pub fn check_set_up(config: &Config, etcd: &EtcdMember) -> Result<(), TakeoverError> {
+    if is_ranchers(&config.data_dir) {
+        return Err(TakeoverError::Rancher(config.data_dir.clone()));
+    }
+    TakeoverDir::inspect(&config.data_dir, config.wal_dir.as_deref())?;
     let EtcdMember { cluster_id, member_id, .. } = *etcd;
     check_cluster(config, &Identity { cluster_id, member_id, incarnation: [0; 16] }, true)?;
     let names: Vec<_> = etcd.members.present.values().map(|it| (it.id, &*it.name)).collect();
@@ -37,8 +48,22 @@ pub fn check(
     if let Some(tracing) = &config.grpc.tracing {
         instar_api::check_tracing(tracing).map_err(ServeError::from)?;
     }
-    check_memory(config)?;
-    check_rows_and_space(config, snap, etcd, free_bytes)
+    check_memory(config)
+}
+
+/// RKE2 and k3s keep etcd's data in this subdirectory of their own, with the member's name in a file.
+fn is_ranchers(data_dir: &Path) -> bool {
+    data_dir.ends_with("server/db/etcd") && data_dir.join("name").is_file()
+}
+
+/// For a process in its member's place, as opposed to one on a copy. etcd keeps running with a leftover
+/// `--force-new-cluster`, and the other voters may be stopped only for their own take-over.
+pub fn check_not_forced(config: &Config, etcd: &EtcdMember) -> Result<(), TakeoverError> {
+    let others = etcd.members.voter_ids().into_iter().filter(|id| *id != etcd.member_id).count();
+    if config.force_new_cluster && others > 0 {
+        return Err(TakeoverError::Forced { others });
+    }
+    Ok(())
 }
 
 /// A member that joins a running cluster makes no dry run, which would show this too.

@@ -17,11 +17,12 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use prost::Message;
 use proto::instar::peer::TakeoverRecord;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::data_dir::{
@@ -67,11 +68,8 @@ impl TakeoverDir {
     pub fn lock(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
         let member = data_dir.join(MEMBER);
         let lock = data_dir::lock(data_dir)?;
-        let default_wal = member.join(WAL);
-        let wal = wal_dir.unwrap_or(&default_wal).to_owned();
-        // A rename cannot cross file systems, and the default directory may be a disk of its own.
-        let is_apart = !can_move(&wal, &member)? || wal != default_wal || wal.join(BACKUP).exists();
-        let wal_backup = if is_apart { wal.join(BACKUP) } else { member.join(BACKUP).join(WAL) };
+        let wal = wal_dir.map_or_else(|| member.join(WAL), Path::to_owned);
+        let wal_backup = wal_backup(&member, &wal, can_move(&wal, &member)?);
         let directory = Self { member, wal, wal_backup, _lock: lock };
         if directory.is_fenced() {
             directory.fence()?
@@ -81,22 +79,20 @@ impl TakeoverDir {
         Ok(directory)
     }
 
+    /// Makes those checks of `lock` that change no file, so etcd may be running.
+    pub fn inspect(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+        let member = data_dir.join(MEMBER);
+        let wal = wal_dir.map_or_else(|| member.join(WAL), Path::to_owned);
+        let wal_backup = wal_backup(&member, &wal, is_on_same_mount(&wal, &member)?);
+        check_layout(&member, &wal_backup, is_on_same_mount)
+    }
+
     /// Fails if the fence could not be completed, or the log not be moved to `--wal-dir`.
     fn check(&self, moves_log: bool) -> Result<(), DataDirError> {
-        let snap = self.member.join(SNAP);
-        let is_movable = match fs::read_link(&snap) {
-            Ok(target) => target.is_absolute(),
-            Err(_) => can_move(&snap, &self.member)?,
-        };
-        if !is_movable {
-            return Err(DataDirError::Unmovable(snap));
-        }
+        check_layout(&self.member, &self.wal_backup, can_move)?;
         // These get a fence or the backup, and need only be writable.
         for directory in [&self.member, &self.member.join(WAL), &self.wal_backup] {
             can_move(directory, &self.member)?;
-        }
-        if fs::read_dir(&self.wal_backup).is_ok_and(|mut files| files.next().is_some()) {
-            return Err(DataDirError::EarlierBackup(self.wal_backup.clone()));
         }
         if moves_log {
             let link = self.member.join(PROBE).with_extension("link");
@@ -256,6 +252,43 @@ impl Staged {
         let missing = DataDirError::Damaged { path, reason: "it is missing".to_owned() };
         data_dir::first_machine(&self.files())?.ok_or(missing)
     }
+}
+
+/// Where etcd's WAL files are moved to. A rename cannot cross file systems, and the default directory may be
+/// a disk of its own.
+fn wal_backup(member: &Path, wal: &Path, is_movable: bool) -> PathBuf {
+    let is_apart = !is_movable || wal != member.join(WAL) || wal.join(BACKUP).exists();
+    if is_apart { wal.join(BACKUP) } else { member.join(BACKUP).join(WAL) }
+}
+
+/// Fails unless etcd's files can be moved to the backup.
+fn check_layout(
+    member: &Path,
+    wal_backup: &Path,
+    can_move: fn(&Path, &Path) -> Result<bool, DataDirError>,
+) -> Result<(), DataDirError> {
+    let snap = member.join(SNAP);
+    let is_movable = match fs::read_link(&snap) {
+        Ok(target) => target.is_absolute(),
+        Err(_) => can_move(&snap, member)?,
+    };
+    if !is_movable {
+        return Err(DataDirError::Unmovable(snap));
+    }
+    if fs::read_dir(wal_backup).is_ok_and(|mut files| files.next().is_some()) {
+        return Err(DataDirError::EarlierBackup(wal_backup.to_owned()));
+    }
+    Ok(())
+}
+
+/// Predicts `can_move` without a write. Before Linux 5.8, a bind mount looks like a directory.
+fn is_on_same_mount(from: &Path, to: &Path) -> Result<bool, DataDirError> {
+    let mount = |path: &Path| {
+        let failed = |error| DataDirError::Io { path: path.to_owned(), error };
+        let id = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).map(|it| it.stx_mnt_id);
+        Ok::<_, DataDirError>((fs::metadata(path).map_err(failed)?.dev(), id.ok()))
+    };
+    Ok(!from.exists() || mount(from)? == mount(to)?)
 }
 
 /// Whether a file can be renamed from one directory, if that exists, into another. Fails unless both

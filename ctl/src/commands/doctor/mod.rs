@@ -167,10 +167,9 @@ async fn check_services(
     found.extend(instar_checks::check(&serving, timeout).await);
     let directory = servers.invocation.text("data-dir");
     let files = (Path::new(&directory), None);
-    found.extend(
-        take_over::check(servers, serving.first().copied(), &responding, &best.members, files)
-            .await,
-    );
+    let (client, caller) = (serving.first().copied(), take_over::Caller::Doctor);
+    found
+        .extend(take_over::check(servers, client, &responding, &best.members, files, caller).await);
     let others = view.cluster.members.iter().flat_map(|member| &member.status);
     let statuses = Vec::from_iter([&best.status].into_iter().chain(others));
     found.extend(load_checks::check(&serving, &statuses, timeout).await);

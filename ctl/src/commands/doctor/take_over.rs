@@ -18,7 +18,7 @@ use proto::etcdserverpb as pb;
 
 use super::servers::{Server, Servers, voter_ids};
 use crate::client::Client;
-use crate::commands::rpc;
+use crate::commands::{local_etcd, rpc};
 use crate::failure::{Cause, Failure};
 use crate::go;
 
@@ -33,6 +33,13 @@ const GB: u64 = 1_000_000_000;
 const STOP_ETCD: &str = "stop it now, and start Instar there: it cannot serve its clients";
 const FIX_FORWARDING: &str = "its log says why; if etcd has lost its quorum, replace the remaining \
     members, and otherwise check their client URLs and this member's certificates";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Caller {
+    Doctor,
+    /// It runs the server's checks itself, and estimates the pause in its summary.
+    Rehearsal,
+}
 
 /// An endpoint that has responded. A member that forwards returns the status of another.
 pub type Endpoint<'a> = (&'a str, pb::StatusResponse);
@@ -53,13 +60,14 @@ pub async fn explain_failure(servers: Servers<'_>, address: &str) -> Option<Find
 }
 
 /// Returns nothing if every member that responds is served by Instar itself. `client` is connected
-/// to a voter that has a leader. The last argument is a member's data directory and `--wal-dir`.
+/// to a voter that has a leader. The pair is a member's data directory and `--wal-dir`.
 pub async fn check(
     servers: Servers<'_>,
     client: Option<&Client>,
     endpoints: &[Endpoint<'_>],
     members: &[pb::Member],
     (directory, wal): (&Path, Option<&Path>),
+    caller: Caller,
 ) -> Vec<Finding> {
     let surveyed = join_all(members.iter().map(|member| survey(servers, endpoints, member))).await;
     if responses(&surveyed).all(|(.., server)| *server == Server::Instar) {
@@ -103,7 +111,13 @@ pub async fn check(
     let in_use = u64::try_from(in_use).unwrap_or(0);
     // The disk check has already reported a directory that cannot be used.
     let free = instar_storage::free_bytes(directory).ok().flatten();
-    found.extend([disk_space(in_use, &directory.to_string_lossy(), free), pause(in_use)]);
+    found.push(disk_space(in_use, &directory.to_string_lossy(), free));
+    if caller == Caller::Doctor {
+        if TakeoverDir::is_needed(directory, wal) {
+            found.push(local_etcd::check(directory).await);
+        }
+        found.push(pause(in_use));
+    }
     found
 }
 

@@ -1,104 +1,152 @@
-//! Finds etcd's flags, and how to reach its member.
+//! Finds etcd's flags, checks that they describe the running member, and finds how to reach that member.
 
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use instar_config::{ClientTls, Config, OwnCertificate};
+use instar_config::{ClientTls, Config, ConfigError, OwnCertificate, Url};
+use instar_doctor::{Finding, not_checked};
 use instar_etcd::rehearsal::EtcdFlags;
 use instar_net::discovery::Tls;
-use serde_json::Value;
+use proto::etcdserverpb as pb;
 
+use super::file;
 use crate::command_line::Invocation;
+use crate::commands::local_etcd::process::{self, Process, is_etcd};
 use crate::failure::Failure;
 use crate::go;
 use crate::settings::Settings;
 
-const USAGE: &str =
-    "rehearse needs etcd's flags after `--`, its configuration file, or its Pod manifest";
+/// Where the flags come from.
+pub enum Source {
+    Process(Process),
+    File(String),
+    /// The arguments after `--`, and this process's variables.
+    Given(EtcdFlags),
+}
 
-pub fn read(invocation: &Invocation) -> Result<EtcdFlags, Failure> {
-    let mut flags = match &invocation.arguments[..] {
-        [file] if !file.starts_with('-') && !is_program(file) => {
-            let text = std::fs::read_to_string(file);
-            of_file(
-                file,
-                &text.map_err(|error| Failure::arguments(go::path_error("open", file, &error)))?,
-            )?
+impl Source {
+    pub fn choose(invocation: &Invocation) -> Result<Self, Failure> {
+        let words = &invocation.arguments[..];
+        if invocation.is_given("pid") {
+            if !words.is_empty() {
+                return Err(Failure::arguments("give either --pid, or a file or etcd's flags"));
+            }
+            return Ok(Self::Process(Process { id: invocation.unsigned("pid") }));
         }
-        words => {
-            let all = std::env::vars_os().filter_map(|(name, value)| {
-                Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
-            });
-            let variables = all.filter(|(name, _)| name.starts_with("ETCD_")).collect();
-            EtcdFlags { arguments: without_program(words), variables, data_dir: None }
+        if let [file] = words
+            && !file.starts_with('-')
+            && !is_program_alone(file)
+        {
+            return Ok(Self::File(file.clone()));
         }
-    };
-    if invocation.arguments.is_empty() && flags.variables.is_empty() {
-        return Err(Failure::arguments(USAGE));
+        let all = std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
+        });
+        let flags = EtcdFlags {
+            arguments: words.iter().skip_while(|word| is_program(word)).cloned().collect(),
+            variables: all.filter(|(name, _)| name.starts_with("ETCD_")).collect(),
+            ..EtcdFlags::default()
+        };
+        // A variable such as ETCD_VERSION is not a setting.
+        if words.is_empty() && flags.settings().is_ok_and(|it| it.is_empty()) {
+            return running_etcd(invocation).map(Self::Process);
+        }
+        Ok(Self::Given(flags))
     }
-    if invocation.is_given("data-dir") {
-        flags.data_dir = Some(invocation.text("data-dir").into());
+
+    /// Fails if a file cannot be read, which says nothing about the take-over.
+    pub fn flags(&self, invocation: &Invocation) -> Result<EtcdFlags, Failure> {
+        let mut flags = match self {
+            Self::Process(process) => process.flags()?,
+            Self::File(path) => file::read(path)?,
+            Self::Given(flags) => flags.clone(),
+        };
+        if invocation.is_given("data-dir") {
+            flags.data_dir = Some(invocation.text("data-dir").into());
+        }
+        let files = match flags.settings() {
+            Ok(settings) => settings.files(),
+            Err(ConfigError::File { path, .. }) => {
+                check_readable(path.as_ref())?;
+                Vec::new()
+            }
+            // The caller reports what Instar would refuse.
+            Err(_) => Vec::new(),
+        };
+        files.iter().try_for_each(|it| check_readable(&flags.paths.locate(it)))?;
+        Ok(flags)
     }
-    Ok(flags)
+}
+
+fn check_readable(path: &Path) -> Result<(), Failure> {
+    File::open(path).map(drop).map_err(|error| {
+        Failure::error(go::path_error("open", &path.to_string_lossy(), &error))
+            .with_hint("run `instarctl rehearse` without arguments, as root or as etcd's user")
+    })
 }
 
 fn is_program(word: &str) -> bool {
-    !word.starts_with('-') && Path::new(word).ends_with("etcd")
+    !word.starts_with('-') && is_etcd(word.as_ref())
 }
 
-fn without_program(words: &[String]) -> Vec<String> {
-    words.iter().skip_while(|word| is_program(word)).cloned().collect()
+/// For the only argument. Debian's `/etc/default/etcd` has the program's name too.
+fn is_program_alone(word: &str) -> bool {
+    let is_executable = match fs::metadata(word) {
+        Ok(file) => file.permissions().mode() & 0o111 != 0,
+        // The shell would find it in `PATH`.
+        Err(_) => !word.contains('/'),
+    };
+    is_program(word) && is_executable
 }
 
-fn of_file(path: &str, text: &str) -> Result<EtcdFlags, Failure> {
-    // The server's own parser reports what is wrong with any other file.
-    let manifest = serde_saphyr::from_str::<Value>(text).unwrap_or_default();
-    if manifest["kind"].is_null() {
-        return Ok(EtcdFlags {
-            arguments: vec![format!("--config-file={path}")],
-            ..EtcdFlags::default()
-        });
-    }
-    let unusable = |why: &str| {
-        Failure::arguments(format!("{path} {why}"))
-            .with_hint("pass the flags of the running process after `--`")
+fn running_etcd(invocation: &Invocation) -> Result<Process, Failure> {
+    let found = if invocation.is_given("data-dir") {
+        Vec::from_iter(process::with_data_dir(invocation.text("data-dir").as_ref()))
+    } else {
+        process::all()
     };
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let literal = |value: &Value| match value.as_str() {
-        Some(text) if !text.contains("$(") => Ok(text.to_owned()),
-        _ => Err(unusable("has a value that only the kubelet knows")),
-    };
-    let runs_etcd = |container: &Value| container["command"][0].as_str().is_some_and(is_program);
-    let container = list(&manifest["spec"]["containers"]).into_iter().find(runs_etcd);
-    let container = container.ok_or_else(|| unusable("is not a Pod whose command is etcd"))?;
-    let on_host = |word: String| host_path(&manifest, &container, &word).unwrap_or(word);
-    let mut flags = EtcdFlags::default();
-    for word in list(&container["command"]).iter().skip(1).chain(&list(&container["args"])) {
-        flags.arguments.push(on_host(literal(word)?));
-    }
-    if !container["envFrom"].is_null() {
-        return Err(unusable("has variables that only the kubelet knows"));
-    }
-    for variable in list(&container["env"]) {
-        let name = literal(&variable["name"])?;
-        if name.starts_with("ETCD_") {
-            flags.variables.push((name, on_host(literal(&variable["value"])?)));
+    match found[..] {
+        [process] => Ok(process),
+        [] => Err(Failure::arguments("no running etcd was found").with_hint(
+            "run this on a member's host, outside any container; or pass --pid, etcd's \
+             configuration file, its Pod manifest, or its flags after `--`",
+        )),
+        _ => {
+            let list = Vec::from_iter(found.iter().map(ToString::to_string)).join("\n  ");
+            Err(Failure::arguments("several etcd processes run on this host")
+                .with_hint(format!("choose one:\n  {list}")))
         }
     }
-    Ok(flags)
 }
 
-/// Translates a path in the container, or a flag with such a value.
-fn host_path(pod: &Value, container: &Value, word: &str) -> Option<String> {
-    let (flag, path) = word.split_at(word.find('=').map_or(0, |at| at + 1));
-    let mounts = container["volumeMounts"].as_array()?.iter();
-    let below = |mount: &Value| Path::new(path).strip_prefix(mount["mountPath"].as_str()?).ok();
-    let mounts = mounts.filter_map(|mount| Some((mount, below(mount)?)));
-    let (mount, rest) = mounts.min_by_key(|(_, rest)| rest.as_os_str().len())?;
-    let volume =
-        pod["spec"]["volumes"].as_array()?.iter().find(|it| it["name"] == mount["name"])?;
-    let mut path = Path::new(volume["hostPath"]["path"].as_str()?).to_owned();
-    path.extend(rest);
-    Some(format!("{flag}{}", path.display()))
+/// Returns a finding unless the flags are those of the member that responds. They may add settings.
+pub fn mismatch(flags: &EtcdFlags, config: &Config, member: &pb::Member) -> Option<Finding> {
+    let mut differences = Vec::new();
+    let running = process::with_data_dir(&config.data_dir).and_then(|it| it.flags().ok());
+    if let Some(Ok(running)) = running.map(|it| it.settings())
+        && let Ok(given) = flags.settings()
+    {
+        differences.extend(given.departures_from(&running));
+    } else {
+        // A member publishes these two when it starts.
+        if member.name != config.name {
+            differences.push("name");
+        }
+        let published = Url::parse_valid(&member.client_ur_ls);
+        if !Url::same_places(&published, &config.advertise_client_urls) {
+            differences.push("advertise-client-urls");
+        }
+    }
+    if differences.is_empty() {
+        return None;
+    }
+    let why = format!(
+        "the running member has another --{}; restart etcd with these settings, or rehearse without \
+         arguments",
+        differences.join(", --")
+    );
+    Some(not_checked("the running member's settings", why))
 }
 
 /// Unless the operator gives others, uses the member's advertised URL and its own certificate.
@@ -129,32 +177,4 @@ pub fn connect_to_member(
         })?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn manifest_gives_flags_and_variables_unless_the_kubelet_computes_them() {
-        let pod = |container: &str| {
-            of_file(
-                "f",
-                &format!(
-                    "{{kind: Pod, spec: {{volumes: [{{name: v, hostPath: {{path: /host}}}}], containers: [{container}]}}}}"
-                ),
-            )
-        };
-        let flags = pod("{command: [/bin/etcd, --name=a], args: [--data-dir, /x/etcd], volumeMounts: [{name: v, mountPath: /x}], env: [{name: ETCD_A, value: b}]}").unwrap();
-        assert_eq!(flags.arguments, ["--name=a", "--data-dir", "/host/etcd"]);
-        assert_eq!(flags.variables, [("ETCD_A".to_owned(), "b".to_owned())]);
-        for unusable in [
-            "{command: [sh, -c, etcd]}",
-            "{command: [etcd, '--name=$(POD)']}",
-            "{command: [etcd], env: [{name: ETCD_NAME, valueFrom: {}}]}",
-        ] {
-            assert!(pod(unusable).is_err(), "{unusable}");
-        }
-        assert_eq!(of_file("f", "name: a").unwrap().arguments, ["--config-file=f"]);
-    }
 }

@@ -1,13 +1,13 @@
 //! `rehearse`: tries a take-over beside a running etcd member.
 //!
-//! This process asks etcd for a snapshot, its revisions and its hash. The server's binary (`engine`) converts
+//! This process asks etcd for a snapshot, its revisions and its hash. The server's binary (`local_etcd`) converts
 //! the snapshot, replays etcd's WAL, and compares the results with those.
 //!
 //! Invariants:
 //! - It changes nothing in etcd, and none of its files.
 //! - Whatever ends it early is a finding, so that it never passes with a check left out.
 
-mod engine;
+mod file;
 mod flags;
 mod report;
 
@@ -17,17 +17,19 @@ use std::time::{Duration, Instant};
 
 use instar_config::Config;
 use instar_doctor::{Finding, not_checked};
-use instar_etcd::rehearsal::{Change, EtcdFlags, Hash, Job, Reply, Round};
+use instar_etcd::rehearsal::{Change, EtcdFlags, Hash, Job, Reply, Round, Task};
 use instar_storage::takeover::TakeoverDir;
 use proto::etcdserverpb as pb;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use self::engine::{Engine, lack_of_room, require_room};
+use self::flags::Source;
 use self::report::{Needs, Report};
 use super::doctor::servers::Servers;
-use super::doctor::take_over::{self, expected_pause, needed_disk_bytes};
+use super::doctor::take_over::{self, Caller, expected_pause, needed_disk_bytes};
+use super::local_etcd::WOULD_BE_REFUSED;
+use super::local_etcd::engine::{Engine, lack_of_room, require_room};
 use super::rpc;
 use super::snapshot::save::download;
 use super::support::interrupts::Interrupts;
@@ -45,7 +47,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(120);
 /// The revisions that may wait for the replay, at about 150 bytes each.
 const WAITING_CHANGES: usize = 1_000_000;
-const WOULD_BE_REFUSED: &str = "Instar would not start here: correct that, and rehearse again";
 
 /// Why a rehearsal ends early.
 struct Stopped(Finding);
@@ -77,8 +78,18 @@ impl From<Reply> for Stopped {
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let mut settings = Settings::read(&mut invocation)?;
     let as_json = settings.output.format == Format::Json;
-    let flags = flags::read(&invocation)?;
+    let source = Source::choose(&invocation)?;
+    if let Source::Process(process) = &source {
+        eprintln!("rehearsing for the etcd with {process}");
+    }
     let mut report = Report::default();
+    let flags = match source.flags(&invocation) {
+        Ok(flags) => flags,
+        Err(failure) => {
+            report.findings.push(Stopped::from(failure).0);
+            return report.print(as_json);
+        }
+    };
     let config = match flags.config() {
         Ok(config) => config.ok_or_else(|| Failure::arguments("those flags start no server"))?,
         Err(error) => {
@@ -86,10 +97,14 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             return report.print(as_json);
         }
     };
-    check_directory(&config)?;
+    if let Err(failure) = check_directory(&config) {
+        report.findings.push(Stopped::from(failure).0);
+        return report.print(as_json);
+    }
     flags::connect_to_member(&invocation, &config, &mut settings)?;
     let (mut interrupts, mut hangup) = (Interrupts::install()?, signal(SignalKind::hangup())?);
-    let mut engine = Engine::start(&invocation)?;
+    let parent = invocation.text("scratch-dir");
+    let mut engine = Engine::start(parent.as_ref(), &invocation.text("server"))?;
     let scratch = engine.scratch();
     let servers = Servers { invocation: &invocation, settings: &settings };
     let mut rehearsal = Rehearsal { servers, engine: &mut engine, report: &mut report };
@@ -153,26 +168,28 @@ impl Rehearsal<'_> {
             &self.engine.scratch(),
             status.db_size.unsigned_abs() + needed_disk_bytes(in_use),
         )?;
-        let job = Job {
-            flags,
-            scratch: self.engine.scratch(),
-            member_id: status.header.unwrap_or_default().member_id,
-            machine: invocation.is_given("machine").then(|| invocation.text("machine").into()),
-        };
+        let member_id = status.header.unwrap_or_default().member_id;
+        let member = members.iter().find(|it| it.id == member_id).cloned().unwrap_or_default();
+        self.report.findings.extend(flags::mismatch(&flags, config, &member));
+        let machine = invocation.is_given("machine").then(|| invocation.text("machine").into());
+        let task = Task::Convert { member_id, machine };
+        let job = Job { flags, scratch: self.engine.scratch(), task };
         let endpoint = [(settings.endpoints[0].as_str(), status)];
         let files = (&*config.data_dir, config.wal_dir.as_deref());
-        self.report.findings =
-            take_over::check(self.servers, Some(&client), &endpoint, &members, files).await;
+        let caller = Caller::Rehearsal;
+        let found =
+            take_over::check(self.servers, Some(&client), &endpoint, &members, files, caller).await;
+        self.report.findings.extend(found);
 
         client.restart_timeout(invocation.duration("command-timeout"));
         let received = watch::Sender::new(revisions::current(&client).await?);
         let etcd =
             Etcd { client: client.without_deadline(), changes: RefCell::default(), received };
         let compared = async {
-            let (revision, took) = self.convert(&etcd.client, &job).await?;
+            let revision = self.convert(&etcd.client, &job).await?;
             self.replay(&etcd, revision).await?;
             self.report.needs = Some(Needs {
-                pause: expected_pause(in_use).max(Duration::from_secs(took.as_secs() + 1)),
+                pause: expected_pause(in_use),
                 disk_bytes: needed_disk_bytes(in_use),
                 memory_bytes: self.engine.peak_memory_bytes(),
             });
@@ -184,8 +201,8 @@ impl Rehearsal<'_> {
         }
     }
 
-    /// Returns the snapshot's revision, and the time that the checks and the conversion took.
-    async fn convert(&mut self, client: &Client, job: &Job) -> Result<(u64, Duration), Stopped> {
+    /// Returns the snapshot's revision.
+    async fn convert(&mut self, client: &Client, job: &Job) -> Result<u64, Stopped> {
         eprintln!("saving a snapshot in {}", job.scratch.display());
         let (bytes, _) =
             download(client, &mut File::create(job.scratch.join("db")).map_err(Failure::from)?)
@@ -199,9 +216,9 @@ impl Rehearsal<'_> {
         let took = began.elapsed();
         self.report.findings.extend([
             Finding::Ok("Instar accepts the flags, the certificates and this host".to_owned()),
-            Finding::Ok(format!("converted revision {revision} in {took:.1?}")),
+            Finding::Ok(format!("converted revision {revision} in {took:.1?}, at a low priority")),
         ]);
-        Ok((revision, took))
+        Ok(revision)
     }
 
     async fn replay(&mut self, etcd: &Etcd, first_revision: u64) -> Result<(), Stopped> {

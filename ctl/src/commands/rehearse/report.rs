@@ -15,7 +15,7 @@ const OUT_OF_SCOPE: [&str; 6] = [
     "reads, watches, logins, lease renewals and the responses to writes, which are not in etcd's WAL",
     "changes of users, roles and leases, except where they decide a replayed write",
     "latency and memory under your clients' load",
-    "binding the ports, moving etcd's files, and Instar's connections to its peers",
+    "binding the ports, the permission to move etcd's files, and Instar's connections to its peers",
     "the user, limits and sandbox of etcd's service or container, if they differ from this shell's",
     "the other members' flags and hosts: rehearse beside each",
 ];

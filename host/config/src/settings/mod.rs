@@ -15,6 +15,7 @@ mod deprecated;
 mod discovery;
 mod distributed_tracing;
 mod duration;
+mod elsewhere;
 mod ephemeral;
 mod error;
 mod feature_gates;
@@ -27,6 +28,7 @@ mod parse;
 mod placement;
 mod request_log;
 mod security;
+mod sources;
 #[cfg(test)]
 mod tests;
 mod url;
@@ -48,6 +50,7 @@ pub use console::{ConsoleConfig, ConsoleMode};
 pub use discovery::{ClientTls, Credentials, Discovery, DnsDiscovery, RegistryDiscovery};
 pub use distributed_tracing::DistributedTracing;
 pub use duration::{DurationError, parse_duration};
+pub use elsewhere::OtherSettings;
 pub use ephemeral::is_ephemeral_name;
 pub use error::ConfigError;
 pub use feature_gates::HashChecksConfig;
@@ -61,12 +64,14 @@ pub use security::{
     AllowedNames, CIPHER_SUITES, CertificateFiles, NameKind, OwnCertificate, Security, SelfSigned,
     TlsProtocol, TlsVersion, TransportSecurity,
 };
+pub use sources::Locate;
 pub use url::{Unresolved, Url, UrlError};
 
 use crate::limits;
 use flags::DEFAULT_NAME;
 use parse::{FlagValues, boolean, duration, path, signed, text, unsigned, unsigned32, urls};
 use security::ListenUrls;
+use sources::{complete, data_dir, other_invocation};
 
 /// The etcd version that Instar is compatible with, as `Maintenance.Status` and `/version` report
 /// it.
@@ -297,50 +302,22 @@ impl Config {
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Invocation, ConfigError> {
-        let (mut given, mut notices) = parse::arguments(arguments)?;
-        if boolean(&given, "help") {
-            return Ok(Invocation::Print(help::help()));
+        let (given, notices) = parse::arguments(arguments)?;
+        if let Some(other) = other_invocation(&given) {
+            return Ok(other);
         }
-        if boolean(&given, "version") {
-            return Ok(Invocation::Version);
-        }
-        if boolean(&given, "precompile") {
-            return Ok(Invocation::Precompile);
-        }
-        if boolean(&given, "check-host") {
-            return Ok(Invocation::CheckHost);
-        }
-        if boolean(&given, "rehearse") {
-            return Ok(Invocation::Rehearse);
-        }
-        if boolean(&given, "replay-archive") {
-            return Ok(Invocation::ReplayArchive);
-        }
-        if let Some(component) = path(&given, "test-module") {
-            return Ok(Invocation::TestModule(component));
-        }
-        if let Some(component) = path(&given, "test-machine") {
-            return Ok(Invocation::TestMachine(component));
-        }
-        deprecated::check_arguments(&given)?;
-        let environment: Vec<(OsString, OsString)> = environment.into_iter().collect();
-        if let Some(path) = config_file(&given, &environment) {
-            // The file replaces all flags, and would make a throwaway server open real data.
-            if boolean(&given, "ephemeral") {
-                return Err(ConfigError::NotEphemeral("config-file"));
-            }
-            (given, notices) = file::read(&path)?;
-        } else {
-            notices.extend(parse::environment(&mut given, environment)?);
-        }
-        notices.extend(deprecated::translate(&mut given));
+        let (given, notices) = complete(given, notices, environment, &Path::to_owned)?;
+        Ok(Invocation::Serve(Box::new(Self::of_server(given, notices)?)))
+    }
+
+    fn of_server(mut given: FlagValues, mut notices: Vec<Notice>) -> Result<Config, ConfigError> {
         notices.extend(given.without_effect());
         notices.extend(duration_as_revisions(&given));
         ephemeral::imply(&mut given)?;
         let config = Config::check(&given, notices)?;
         match config.check_peer_urls() {
             // The server waits for the name, and can log that.
-            Ok(()) | Err(ConfigError::Unresolved(_)) => Ok(Invocation::Serve(Box::new(config))),
+            Ok(()) | Err(ConfigError::Unresolved(_)) => Ok(config),
             Err(error) => Err(error),
         }
     }
@@ -355,7 +332,7 @@ impl Config {
         check_is_advertised(given)?;
         let name = text(given, "name");
         let discovery = Discovery::read(given)?;
-        let data_dir = path(given, "data-dir").unwrap_or_else(|| format!("{name}.etcd").into());
+        let data_dir = data_dir(given);
         let has_data = has_data(&data_dir, path(given, "wal-dir").as_deref());
         let (initial_cluster, member_id, initial_cluster_is_given) =
             cluster_flags(given, &name, discovery.as_ref(), has_data, &mut notices)?;
@@ -461,16 +438,6 @@ pub fn effective_quota(flag: i64) -> i64 {
         0 => 2 << 30,
         given => given,
     }
-}
-
-/// The configuration file, if there is one.
-fn config_file(given: &FlagValues, environment: &[(OsString, OsString)]) -> Option<String> {
-    let flag = text(given, "config-file");
-    if !flag.is_empty() {
-        return Some(flag);
-    }
-    let variable = environment.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE");
-    variable.map(|(_, path)| path.to_string_lossy().into_owned()).filter(|path| !path.is_empty())
 }
 
 fn http_config(given: &FlagValues) -> Result<HttpConfig, ConfigError> {

@@ -113,6 +113,11 @@ impl FlagValues {
     }
 
     /// Returns a notice for each flag that was set but has no effect.
+    /// The flags that are set.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.values.keys().copied()
+    }
+
     pub(super) fn without_effect(&self) -> impl Iterator<Item = Notice> {
         let given = self.values.keys().filter_map(|name| flags::find(name));
         given.filter_map(|flag| match flag.effect {

@@ -15,6 +15,7 @@ mod quorum;
 mod recorded;
 mod refusals;
 mod rehearsal;
+mod set_ups;
 mod state;
 
 use std::collections::BTreeMap;
@@ -79,6 +80,10 @@ use self::rehearsal::{
     rehearsal_agrees_with_etcd, rehearsal_agrees_with_older_etcds,
     rehearsal_names_the_request_that_differs, rehearsal_passes_only_what_it_has_checked,
 };
+use self::set_ups::{
+    each_set_up_is_judged_alike, random_set_up_is_judged_alike,
+    rehearsal_finds_the_process_or_checks_the_description, rehearsal_reads_a_container,
+};
 use self::state::{
     etcd_3_5_is_taken_over_and_put_back, etcd_3_6_is_taken_over_and_put_back,
     etcd_3_7_is_taken_over_and_put_back, older_etcds_exit_on_the_fenced_files_of_3_7,
@@ -131,6 +136,10 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::rehearsal_agrees_with_older_etcds: slow,
     takeover::rehearsal_passes_only_what_it_has_checked,
     takeover::rehearsal_names_the_request_that_differs: slow,
+    takeover::rehearsal_finds_the_process_or_checks_the_description,
+    takeover::rehearsal_reads_a_container: slow,
+    takeover::random_set_up_is_judged_alike,
+    takeover::each_set_up_is_judged_alike: slow,
     takeover::one_member_under_load,
     takeover::three_members_under_load,
     takeover::three_members_at_once_under_load,

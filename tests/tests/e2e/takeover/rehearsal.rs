@@ -21,10 +21,14 @@ use super::{Files, TOOK_OVER, etcd, must_be_refused, replace, without, without_e
 use crate::migration::writes;
 
 pub fn rehearse(ctx: &TestContext, member: &Member, options: &str) -> Result<Ctl> {
+    Ok(without_arguments(ctx, options)?.flags("--").flags(&member.flags))
+}
+
+pub fn without_arguments(ctx: &TestContext, options: &str) -> Result<Ctl> {
     fs::create_dir_all(ctx.directory.join("scratch"))?;
     let ctl = Ctl::instarctl()?.in_directory(&ctx.directory).with_long_timeouts();
     let ctl = ctl.flags("rehearse --scratch-dir=scratch").flags(options);
-    Ok(ctl.flags(&["--server", &text(&Program::Instar.binary()?), "--"]).flags(&member.flags))
+    Ok(ctl.flags(&["--server", &text(&Program::Instar.binary()?)]))
 }
 
 /// Returns once the rehearsal has converted the snapshot.

@@ -12,7 +12,6 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::command_line::Invocation;
 use crate::commands::archive::job::directory_in;
 use crate::commands::support::child_process::{exit_text, server_program};
 use crate::failure::Failure;
@@ -32,11 +31,11 @@ pub struct Engine {
 }
 
 impl Engine {
-    pub fn start(invocation: &Invocation) -> Result<Self, Failure> {
-        let parent = invocation.text("scratch-dir");
-        let scratch = directory_in(Path::new(&parent), "instar-rehearsal-")
+    /// `server` is the value of `--server`.
+    pub fn start(parent: &Path, server: &str) -> Result<Self, Failure> {
+        let scratch = directory_in(parent, "instar-rehearsal-")
             .map_err(|failure| failure.with_hint("pass another --scratch-dir"))?;
-        let mut command = Command::new(server_program(&invocation.text("server"))?);
+        let mut command = Command::new(server_program(server)?);
         command.arg("--rehearse").stdin(Stdio::piped()).stdout(Stdio::piped());
         command.stderr(File::create(scratch.path().join(LOG))?);
         let process = command.kill_on_drop(true).spawn().map_err(unusable)?;
