@@ -180,7 +180,7 @@ const CASES: &[Case] = &tests::cases![
     migration::used_copy_is_never_overwritten,
     migration::used_copy_loses_its_dead_locks: slow,
     migration::last_step_ends_while_leases_expire,
-    migration::modules_and_mounts_are_refused_at_the_start,
+    migration::modules_and_mounts_are_refused_at_the_start: slow,
     migration::standby_is_monitored_and_outlives_its_command: slow,
     migration::etcd_3_4_is_migrated: slow,
     migration::etcd_3_4_is_migrated_with_its_users: slow,
