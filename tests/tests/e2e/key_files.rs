@@ -234,9 +234,11 @@ pub async fn export_is_of_one_revision_and_whole_or_refused(ctx: TestContext) ->
 
     let proxy = Proxy::start(&cluster.members[0].address, Shape::throttled(SLOW_BYTES_PER_SECOND))?;
     let mut child = ctl_at(&ctx, &proxy.address)?.spawn("export /a/ a.jsonl")?;
-    let mut progress = [0; "exported ".len()];
-    child.stderr.as_mut().context("no stderr")?.read_exact(&mut progress).await?;
-    ensure!(progress == *b"exported ", "{}", String::from_utf8_lossy(&progress));
+    // On a busy host, it first says that it waits.
+    let (progress, mut printed) = (child.stderr.as_mut().context("no stderr")?, Vec::new());
+    while !printed.ends_with(b"exported ") {
+        printed.push(progress.read_u8().await.context("it has reported no progress")?);
+    }
     kill(Pid::from_raw(child.id().context("it has ended")?.try_into()?), Signal::SIGINT)?;
     ensure!(child.wait().await?.code() == Some(5));
     ensure!(fs::read_to_string(&file)? == whole, "the earlier file has changed");
