@@ -274,6 +274,12 @@ declare namespace Api {
     failure_policy?: string;
     disabled_by_failures?: boolean;
     settings?: ModuleSettings;
+    missed_reactions?: { count: Int; first_revision: Int; last_revision: Int; reason?: string };
+  };
+  type ModuleRows = {
+    rows?: { key?: Base64; value?: Base64 }[];
+    timers?: { name?: Base64; payload?: Base64; due_in_ms?: Int; every_ms?: Int }[];
+    next_page_token?: Base64;
   };
   type ModuleComponent = {
     digest: Base64;
@@ -366,6 +372,8 @@ declare namespace Api {
     "Module/Configure": [{ name: string; settings?: ModuleSettings }, Modules];
     "Module/Disable": [{ name: string }, Modules];
     "Module/Remove": [{ name: string }, Modules];
+    "Module/Acknowledge": [{ name: string; revision: Int }, Modules];
+    "Module/Rows": [{ name: string; page_token: Base64 }, ModuleRows];
     "Module/Statistics": [Empty, { works?: ModuleWork[] }];
     "Module/Call": [Procedure, ProcedureResult];
     "Module/Query": [Procedure, ProcedureResult];

@@ -68,6 +68,8 @@ pub(crate) const METHODS: &[(&str, Access)] = &[
     ("instar.v1.Module/Logs", Read),
     ("instar.v1.Module/Statistics", Read),
     ("instar.v1.Module/Query", Read),
+    ("instar.v1.Module/Rows", Read),
+    ("instar.v1.Module/Acknowledge", Write),
     ("instar.v1.Module/Put", Write),
     ("instar.v1.Module/Activate", Write),
     ("instar.v1.Module/Configure", Write),

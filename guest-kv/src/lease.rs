@@ -11,7 +11,9 @@
 use std::ops::ControlFlow;
 
 use crate::applied::Applied;
+use crate::auth::permission;
 use crate::mvcc::attachments::{self, lease_exists, lease_key};
+use crate::mvcc::holders;
 use crate::mvcc::state::State;
 use crate::mvcc::write::Writer;
 use crate::rejection::Rejection;
@@ -96,6 +98,11 @@ pub fn grant<T: Tables>(
     let key = lease_key(lease.id);
     tables.put(LEASE, &key, &lease.encode());
     tables.put(LEASE_GRANT, &key, &index.to_be_bytes());
+    if state.auth_enabled {
+        // An earlier state machine may have left those of another lease with this ID.
+        holders::remove_holders(tables, lease.id);
+        permission::add_holder(tables, lease.id, user);
+    }
     if state.has_tenants {
         owners::set_owner(tables, lease.id, user);
     }
@@ -151,10 +158,11 @@ pub fn checkpoint<T: Tables>(tables: &mut T, state: State, checkpoints: &[(i64, 
 }
 
 /// Returns the body of a LeaseTimeToLiveResponse without the remaining TTL, which only the leader
-/// knows.
+/// knows, and without the keys that are not readable.
 pub fn time_to_live<T: Tables>(
     tables: &T,
     request: &LeaseTimeToLive,
+    is_readable: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Result<Vec<u8>, Rejection> {
     let lease = Lease::read(tables, request.id).ok_or_else(Rejection::lease_not_found)?;
     let mut body = Vec::new();
@@ -162,7 +170,9 @@ pub fn time_to_live<T: Tables>(
     wire::put_int64(&mut body, GRANTED_TTL_FIELD, lease.ttl);
     if request.keys {
         let _ = attachments::visit_attached(tables, lease.id, &mut |key| {
-            wire::put_message(&mut body, KEYS_FIELD, key);
+            if is_readable(key) {
+                wire::put_message(&mut body, KEYS_FIELD, key);
+            }
             ControlFlow::Continue(())
         });
     }
@@ -229,6 +239,7 @@ fn remove<T: Tables>(writer: &mut Writer<'_, T>, id: i64) -> u64 {
     let key = lease_key(id);
     writer.tables_mut().delete(LEASE, &key);
     writer.tables_mut().delete(LEASE_GRANT, &key);
+    holders::remove_holders(writer.tables_mut(), id);
     if writer.view().has_tenants {
         owners::disown(writer.tables_mut(), id);
     }

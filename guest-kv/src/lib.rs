@@ -82,8 +82,8 @@ use wire::request::{AlarmAction, DeleteRange, Put, Request};
 /// The schema of the durable tables. Schema 2 adds per-directory key counts.
 pub const SCHEMA_VERSION: u32 = if counters::ENABLED { 2 } else { 1 };
 /// The version of this library, which `export_machine!` records in a component.
-pub const LIBRARY_VERSION: &str = "1.0.6";
-const VERSION: &str = if counters::ENABLED { "1.1.6" } else { LIBRARY_VERSION };
+pub const LIBRARY_VERSION: &str = "1.0.7";
+const VERSION: &str = if counters::ENABLED { "1.1.7" } else { LIBRARY_VERSION };
 
 /// The state machine's name, version and tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -225,7 +225,10 @@ fn serve<T: Tables>(
         Request::CompactionStep(_) => answer.append(&compaction::progress(tables)),
         Request::HashKv(hash) => answer.append(&hash::hash_kv(tables, &view, *hash)?),
         Request::Hash => answer.append(&hash::hash(tables)),
-        Request::LeaseTimeToLive(ttl) => answer.append(&lease::time_to_live(tables, ttl)?),
+        Request::LeaseTimeToLive(ttl) => {
+            let mut is_readable = permission::readable_keys(tables, caller, ttl.id);
+            answer.append(&lease::time_to_live(tables, ttl, &mut is_readable)?);
+        }
         Request::LeaseLeases => answer.append(&lease::list(tables)),
         Request::Alarm(alarm) if alarm.action == AlarmAction::Get => {
             answer.append(&alarm::list(tables, alarm.kind));
@@ -328,7 +331,9 @@ fn run<T: Tables>(tables: &mut T, state: State, entry: Entry<'_>) -> Result<Appl
     if state.has_tenants {
         limits::check(tables, &state, &caller, &request, &module_writes)?;
     }
-    execute(tables, state, entry.index, &caller, &request, &module_writes)
+    let applied = execute(tables, state, entry.index, &caller, &request, &module_writes)?;
+    module_writes.record_leases(tables);
+    Ok(applied)
 }
 
 /// Executes a command that the caller may give.

@@ -8,6 +8,7 @@ mod keys;
 pub mod leasepb;
 mod load;
 mod machines;
+mod modules;
 mod serving;
 mod upgrade;
 

@@ -41,7 +41,7 @@ type Module struct {
 	Admit func(c *Context, operations []Operation) (warnings []string, err error)
 
 	// React receives an entry's changes under the module's prefixes. Its writes join the same
-	// revision, and must not touch a key that the entry wrote. It cannot reject: an error is a
+	// revision, and must not change a key that the entry wrote. It cannot reject: an error is a
 	// module failure, to which the operator's failure policy applies. Many changes come in several
 	// calls.
 	React func(c *Context, events []Event) error

@@ -336,3 +336,28 @@ func TestActivationHookRunsInSteps(t *testing.T) {
 	expect(t, s.Rows(), map[string]string{"step": "", "stepa": "", "stepb": ""})
 	expect(t, len(s.Timers()), 0)
 }
+
+func TestDeployMigratesSeededRows(t *testing.T) {
+	host := instartest.New(t, instar.Module{Name: "m", Version: "1"})
+	host.SetRow("old", "7")
+	second := instar.Module{Name: "m", Version: "2"}
+	second.OnActivate = func(c *context, _ string) (string, error) {
+		value, _ := c.Store.Get("old")
+		return "", errors.Join(c.Store.Put("new", value), c.Store.Delete("old"))
+	}
+	if host.Deploy(second, "a setting that it lacks") == nil {
+		t.Error("Init accepted the configuration")
+	}
+	expect(t, host.Rows(), map[string]string{"old": "7"})
+	must(t, host.Deploy(second, ""))
+	expect(t, host.Rows(), map[string]string{"new": "7"})
+}
+
+func TestReactMayOnlyRepeatAWriteOfItsRequest(t *testing.T) {
+	react := func(c *context, _ []instar.Event) error { return c.KV.Put("/a/index", []byte("1")) }
+	host := instartest.New(t, instar.Module{Name: "m", Version: "1", React: react}, "/a/")
+	must(t, host.Put("/a/index", "1"))
+	if host.Put("/a/index", "2") == nil {
+		t.Error("React changed the request's key")
+	}
+}

@@ -173,7 +173,7 @@ pub trait Module {
     }
 
     /// Receives an entry's changes under the module's prefixes. Its writes join the same revision,
-    /// and must not touch a key that the entry wrote. Many changes come in several calls, each of
+    /// and must not change a key that the entry wrote. Many changes come in several calls, each of
     /// which reads the state as if the earlier ones had been requests of their own.
     fn react(events: &[Event], moment: Moment) {
         let _ = (events, moment);

@@ -49,7 +49,7 @@ export async function machineIsUpgradedWithoutAFailedRequest(tab, cluster) {
   await tab.dialog.getByRole("alert").waitFor();
   await tab.press("Cancel", tab.dialog);
 
-  await upload(tab, "kv-1.1.6.wasm");
+  await upload(tab, "kv-1.1.7.wasm");
   const candidate = tab.card(/^kv 1\.1/);
   await tab.sees("Ready", candidate.locator("[aria-current]"));
   await tab.checkAccessible();
@@ -136,6 +136,9 @@ export async function moduleIsInstalledConfiguredAndRemoved(tab, cluster) {
   await cluster.put("/ttl/<b id=injected>/a", "v");
   await run(tab, "call", "adopt", '{"prefix":"/ttl/<b id=injected>"}');
   await tab.card("Result").waitFor();
+  await tab.follow("Private data");
+  await tab.sees("/ttl/<b id=injected>/a");
+  await tab.checkAccessible();
   await tab.follow("Logs");
   await tab.sees(/adopted the keys under .*<b id=injected>/, tab.main.getByRole("log"));
   await tab.checkAccessible();

@@ -15,8 +15,8 @@ pub type Run = fn(Invocation) -> Future;
 #[derive(Clone, Copy, Debug)]
 pub struct Command {
     pub name: &'static str,
-    /// A prefix of the name that selects this command although another name has it too. It keeps
-    /// an abbreviation working that was unique in an earlier release.
+    /// A prefix of the name that, like its own prefixes, selects this command although another name
+    /// has it too. It keeps an abbreviation working that was unique in an earlier release.
     pub abbreviation: Option<&'static str>,
     /// The arguments shown in the usage line.
     pub arguments: &'static str,
@@ -94,7 +94,8 @@ impl Command {
 
     /// Finds a subcommand by name or by unique prefix.
     pub fn find(&self, word: &str) -> Option<&Command> {
-        let is_named = |child: &&Command| child.name == word || child.abbreviation == Some(word);
+        let is_short = |short: &str| !word.is_empty() && short.starts_with(word);
+        let is_named = |it: &&Command| it.name == word || it.abbreviation.is_some_and(is_short);
         let exact = self.children.iter().find(is_named);
         exact.or_else(|| {
             let mut candidates = self.children.iter().filter(|child| child.name.starts_with(word));

@@ -7,6 +7,7 @@ mod json;
 mod json_object;
 mod lines;
 mod machines;
+pub mod module_rows;
 pub mod module_usage;
 mod modules;
 mod protobuf;
@@ -20,7 +21,7 @@ pub use format::Format;
 pub use json_object::{Object, array, string};
 pub use lines::{CLEAR_SCREEN, joined, line, write_out};
 pub use machines::{digest_name, dry_run_text, migrating, own_rules};
-pub use modules::{policy_name, result_json};
+pub use modules::{module_label, policy_name, result_json};
 pub use reply::{FileHash, Health, Reply, SnapshotStatus};
 
 use crate::failure::Failure;

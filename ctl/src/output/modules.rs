@@ -2,7 +2,8 @@
 
 use instar_config::logging::one_line;
 use proto::instar::v1::{
-    FailurePolicy, ModuleComponent, ModulePermission, ModuleSettings, ModuleStatus, Modules,
+    FailurePolicy, MissedReactions, ModuleComponent, ModulePermission, ModuleSettings,
+    ModuleStatus, Modules,
 };
 
 use super::json_object::{Object, array, base64, string};
@@ -14,6 +15,11 @@ fn waiting(modules: &Modules) -> impl Iterator<Item = &ModuleComponent> {
         .components
         .iter()
         .filter(|component| modules.modules.iter().all(|it| it.digest != component.digest))
+}
+
+/// Names a version of a module, as in `counter 1.0.0 (sha256:…)`.
+pub fn module_label(modules: &Modules, name: &str, digest: &[u8]) -> String {
+    format!("{name} {} ({})", version(modules, digest), digest_name(digest))
 }
 
 fn version<'a>(modules: &'a Modules, digest: &[u8]) -> &'a str {
@@ -131,6 +137,10 @@ pub fn text(modules: &Modules) -> String {
             let reason = &module.last_failure;
             lines.push(format!("  failed {failures} times in a row: {reason}"));
         }
+        if let Some(missed) = &module.missed_reactions {
+            lines
+                .push(format!("  {missed}; clear this with `instarctl module acknowledge {name}`"));
+        }
         if module.activating {
             lines.push("  activation hook: running".to_owned());
         } else if !module.activation_failure.is_empty() {
@@ -161,6 +171,16 @@ pub fn text(modules: &Modules) -> String {
     super::joined(&lines)
 }
 
+fn missed_json(missed: Option<&MissedReactions>) -> String {
+    let Some(missed) = missed else { return "null".to_owned() };
+    Object::new()
+        .raw("count", missed.count)
+        .raw("first_revision", missed.first_revision)
+        .raw("last_revision", missed.last_revision)
+        .quoted("reason", &missed.reason)
+        .end()
+}
+
 pub fn json(modules: &Modules) -> String {
     let module = |module: &ModuleStatus| {
         let grants = grants(module).iter().map(|grant| string(grant.as_bytes())).collect();
@@ -178,6 +198,7 @@ pub fn json(modules: &Modules) -> String {
             .raw("settings", settings_json(&module.settings.clone().unwrap_or_default()))
             .raw("activating", module.activating)
             .quoted("activation_failure", &module.activation_failure)
+            .raw("missed_reactions", missed_json(module.missed_reactions.as_ref()))
             .raw("usage", module_usage::json(module.usage.as_ref()))
             .end()
     };

@@ -176,6 +176,7 @@ pub const MODULE: Command = Command::new(
         .flags(&[GRANT])
         .run(|invocation| Box::pin(module::put(invocation))),
     Command::new("activate", "<name> [options]", "Activates an uploaded module")
+        .abbreviation("ac")
         .flags(with_settings![
             flag("digest", Kind::Text, "", "component to activate, if several have this name"),
             GRANT,
@@ -202,10 +203,29 @@ pub const MODULE: Command = Command::new(
         .run(|invocation| Box::pin(module::get(invocation))),
     Command::new("describe", "<name>", "Lists a module's procedures")
         .run(|invocation| Box::pin(procedure::describe(invocation))),
+    Command::new("rows", "<name> [options]", "Shows a module's private rows and timers")
+        .flags(&[
+            flag("prefix", Kind::Text, "", "only the rows and timers that begin so"),
+            flag("limit", Kind::Unsigned, "100", "most rows and timers in the page, up to 1000"),
+            flag("page", Kind::Text, "", "token that the page before has printed"),
+        ])
+        .run(|invocation| Box::pin(module::repair::rows(invocation))),
+    Command::new(
+        "rollback",
+        "<name> [options]",
+        "Restores a module's previous version and its settings",
+    )
+    .flags(&[
+        flag("yes", Kind::Bool, "", "do not ask for confirmation after a migration").short('y')
+    ])
+    .run(|invocation| Box::pin(module::repair::rollback(invocation))),
+    Command::new("acknowledge", "<name>", "Clears the record of a module's missed reactions")
+        .run(|invocation| Box::pin(module::repair::acknowledge(invocation))),
     Command::new("disable", "<name>", "Disables a module, and keeps its private data")
         .abbreviation("d")
         .run(|invocation| Box::pin(module::disable(invocation))),
     Command::new("remove", "<name>", "Removes a disabled module and its private data")
+        .abbreviation("r")
         .run(|invocation| Box::pin(module::remove(invocation))),
     Command::new(
         "call",

@@ -41,7 +41,14 @@ fn reference_page_is_up_to_date() {
 fn released_abbreviations_still_select_their_commands() {
     assert_eq!(instarctl::ROOT.find("t").map(|command| command.name), Some("txn"));
     let module = instarctl::ROOT.find("module").expect("a command");
-    for (short, name) in [("c", "call"), ("d", "disable"), ("a", "activate"), ("p", "put")] {
+    for (short, name) in [
+        ("c", "call"),
+        ("d", "disable"),
+        ("a", "activate"),
+        ("ac", "activate"),
+        ("p", "put"),
+        ("r", "remove"),
+    ] {
         assert_eq!(module.find(short).map(|command| command.name), Some(name));
     }
 }

@@ -6,12 +6,17 @@
 //! checked does not matter, because every denied key gives the same error. One exception: a user
 //! with the root role may renew and revoke leases with an outdated auth revision.
 //!
+//! Unlike in etcd, a key that a module has attached to a lease needs no permission from a user who holds that
+//! lease (`mvcc::holders`), or who may write the lease's other keys.
+//!
 //! An empty range requires the same permission as its start key. etcd rejects some ranges that end
 //! before they start, depending on how its permission tree happens to be balanced.
 
+use std::ops::ControlFlow;
+
 use crate::auth::grants::Grants;
 use crate::auth::{self, Access, User};
-use crate::mvcc::attachments;
+use crate::mvcc::{attachments, holders};
 use crate::rejection::Rejection;
 use crate::tables::Tables;
 use crate::wire::auth::{AuthCheck, AuthQuery, Caller};
@@ -84,7 +89,7 @@ pub fn check_keys<T: Tables>(
     if caller.internal {
         return Ok(());
     }
-    let mut keys = KeyChecker { tables, caller, grants: None, checked_leases: Vec::new() };
+    let mut keys = KeyChecker::new(tables, caller);
     match request {
         Request::Range(range) => keys.read(range.span()),
         Request::RangeStream(step) => keys.read(step.range.span()),
@@ -95,8 +100,8 @@ pub fn check_keys<T: Tables>(
         Request::LeaseRevoke(id) | Request::AuthCheck(AuthCheck::RenewLease(id)) => {
             keys.write_lease(*id)
         }
-        Request::LeaseTimeToLive(ttl) if ttl.keys => keys.read_leases(Some(ttl.id)),
-        Request::LeaseLeases => keys.read_leases(None),
+        Request::LeaseTimeToLive(ttl) if ttl.keys => keys.lease(ttl.id, Access::Read),
+        Request::LeaseLeases => keys.read_all_leases(),
         _ => Ok(()),
     }
 }
@@ -109,6 +114,27 @@ pub fn check_root<T: Tables>(tables: &T, caller: &Caller<'_>) -> Result<(), Reje
     }
     let row = auth::user_row(tables, name).ok_or_else(Rejection::user_not_found)?;
     if User::expect(&row).is_root() { Ok(()) } else { Err(Rejection::permission_denied()) }
+}
+
+/// Returns a test of whether the caller may read a key of a lease that [`check_keys`] has let it read.
+pub fn readable_keys<'s, T: Tables>(
+    tables: &'s T,
+    caller: &'s Caller<'s>,
+    id: i64,
+) -> impl FnMut(&[u8]) -> bool + 's {
+    let are_all_readable = caller.internal
+        || caller.identity.is_none()
+        || !holders::has_module_keys(tables, id)
+        || check_root(tables, caller).is_ok();
+    let mut keys = KeyChecker::new(tables, caller);
+    move |key| are_all_readable || keys.read(Span { key, end: None }).is_ok()
+}
+
+/// Records that a user holds a lease. Root may use every lease without that.
+pub fn add_holder<T: Tables>(tables: &mut T, id: i64, user: &str) {
+    if auth::user_row(tables, user).is_some_and(|row| !User::expect(&row).is_root()) {
+        holders::add_holder(tables, id, user);
+    }
 }
 
 pub fn user_of<'a>(caller: &Caller<'a>) -> &'a str {
@@ -125,7 +151,11 @@ struct KeyChecker<'s, T> {
     checked_leases: Vec<i64>,
 }
 
-impl<T: Tables> KeyChecker<'_, T> {
+impl<'s, T: Tables> KeyChecker<'s, T> {
+    fn new(tables: &'s T, caller: &'s Caller<'s>) -> Self {
+        KeyChecker { tables, caller, grants: None, checked_leases: Vec::new() }
+    }
+
     fn read(&mut self, span: Span<'_>) -> Result<(), Rejection> {
         self.check(span, Access::Read).map(drop)
     }
@@ -179,18 +209,43 @@ impl<T: Tables> KeyChecker<'_, T> {
 
     fn write_lease(&mut self, id: i64) -> Result<(), Rejection> {
         if let Err(position) = self.checked_leases.binary_search(&id) {
-            self.lease_keys(Some(id), Access::Write)?;
+            self.lease(id, Access::Write)?;
             self.checked_leases.insert(position, id);
         }
         Ok(())
     }
 
-    /// Requires read permission for the keys of one lease, or of all leases.
-    fn read_leases(&mut self, id: Option<i64>) -> Result<(), Rejection> {
-        self.lease_keys(id, Access::Read)
+    /// Requires permission for the keys of a lease, with the exception for those of modules.
+    fn lease(&mut self, id: i64, access: Access) -> Result<(), Rejection> {
+        let Err(denied) = self.lease_keys(Some(id), access) else { return Ok(()) };
+        if !matches!(self.grants, Some(Ok(_))) || !holders::has_module_keys(self.tables, id) {
+            return Err(denied);
+        }
+        let mut is_holder = holders::holds(self.tables, id, user_of(self.caller));
+        let checked = holders::visit_client_keys(self.tables, id, &mut |key| {
+            is_holder = self.check(Span { key, end: None }, access).is_ok();
+            if is_holder { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        if checked.is_continue() && is_holder { Ok(()) } else { Err(denied) }
     }
 
-    /// Looks at one key for each permitted interval that has keys of a lease, and skips the others.
+    fn read_all_leases(&mut self) -> Result<(), Rejection> {
+        if !holders::any_module_keys(self.tables) || check_root(self.tables, self.caller).is_ok() {
+            return self.lease_keys(None, Access::Read);
+        }
+        let mut start = Vec::new();
+        while let Some((id, _)) = attachments::first_in(self.tables, &start, &[]) {
+            self.lease(id, Access::Read)?;
+            start = attachments::span(id).1;
+            if start.is_empty() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Requires permission for all keys of one lease, or of all leases. It looks at one key for each permitted
+    /// interval that has keys of a lease, and skips the others.
     fn lease_keys(&mut self, id: Option<i64>, access: Access) -> Result<(), Rejection> {
         if check_root(self.tables, self.caller).is_ok() {
             return Ok(());

@@ -9,6 +9,7 @@ pub mod compaction;
 pub mod compaction_hash;
 pub mod counters;
 pub mod deferred;
+pub mod holders;
 pub mod index;
 pub mod key_value;
 pub mod listing;

@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 use crate::mvcc::attachments;
 use crate::mvcc::counters::{self, Changes};
 use crate::mvcc::deferred::{Read, Reads};
+use crate::mvcc::holders;
 use crate::mvcc::index::{self, Entry};
 use crate::mvcc::key_value::KeyValue;
 use crate::mvcc::range;
@@ -43,6 +44,8 @@ pub struct Writer<'t, T> {
     /// Pending changes to the directory counts.
     counts: Option<Changes>,
     usage: usage::Changes,
+    /// Whether any lease has a module's key. It is read when the first key leaves its lease.
+    has_module_keys: Option<bool>,
 }
 
 impl<'t, T: Tables> Writer<'t, T> {
@@ -58,6 +61,7 @@ impl<'t, T: Tables> Writer<'t, T> {
             reads,
             counts: None,
             usage,
+            has_module_keys: None,
         }
     }
 
@@ -188,7 +192,7 @@ impl<'t, T: Tables> Writer<'t, T> {
         self.charge(&kv, entry.row_key(), old.as_ref());
         self.tables.put(CURRENT, kv.key, entry.row());
         kv.put(self.tables, entry.row_key());
-        attachments::reattach(self.tables, kv.key, old.map_or(0, |old| old.lease()), kv.lease);
+        self.reattach(kv.key, old.map_or(0, |old| old.lease()), kv.lease);
         self.note_change(entry.row_key());
     }
 
@@ -224,8 +228,18 @@ impl<'t, T: Tables> Writer<'t, T> {
         let tombstone = KeyValue { key, ..KeyValue::default() };
         self.charge(&tombstone, &row_key, Some(old));
         tombstone.put(self.tables, &row_key);
-        attachments::reattach(self.tables, key, old.lease(), 0);
+        self.reattach(key, old.lease(), 0);
         self.note_change(&row_key);
+    }
+
+    fn reattach(&mut self, key: &[u8], before: i64, after: i64) {
+        attachments::reattach(self.tables, key, before, after);
+        if before == 0 || before == after {
+            return;
+        }
+        if *self.has_module_keys.get_or_insert_with(|| holders::any_module_keys(self.tables)) {
+            holders::remove_module_key(self.tables, before, key);
+        }
     }
 
     /// Adds the event for a row of `key`. A transaction notes its lease only after all its keys.

@@ -38,6 +38,8 @@ pub fn check<T: Tables>(
 ) -> Result<(), Rejection> {
     if let Request::LeaseGrant(_) = request {
         return match owners::of_user(tables, permission::user_of(caller)) {
+            // If a tenant could make a module's grant fail, it could make `react` lose its keys.
+            Some(_) if caller.internal => Ok(()),
             Some(tenant) if tenant.is_deleting => Err(Rejection::tenant_deleting()),
             Some(tenant) if tenant.leases >= tenant.limits.leases => Err(Rejection::no_space()),
             _ => Ok(()),

@@ -15,7 +15,7 @@ use proto::instar::log::host_command::Kind;
 
 use super::command::{CommandContext, Failed, unknown_command};
 use super::machine::{commands as machine_commands, environment, schema};
-use super::module::{commands as module_commands, removal};
+use super::module::{commands as module_commands, missed, removal};
 use super::{auth_state, component_gc, host_table, uploads};
 
 /// Executes a host command. A rejected command writes nothing.
@@ -50,6 +50,7 @@ fn try_execute(
         Kind::ActivateModule(activate) => module_commands::activate(&activate, overlay, context),
         Kind::ConfigureModule(configure) => module_commands::configure(&configure, overlay),
         Kind::DisableModule(disable) => module_commands::disable(&disable, overlay),
+        Kind::AcknowledgeReactions(seen) => missed::acknowledge(&seen, overlay),
         Kind::GrantModule(grant) => module_commands::grant(&grant, overlay),
         Kind::RemoveModule(remove) => removal::begin(&remove, overlay),
         Kind::RemoveModuleStep(step) => removal::execute_step(&step, overlay),

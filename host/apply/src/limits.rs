@@ -83,3 +83,10 @@ pub const WATCH_QUIET_BYTES: usize = 1 << 20;
 
 /// The threads that load the active modules, if there are as many cores. Each may compile one.
 pub const MODULE_LOAD_THREADS: usize = 4;
+
+/// The private rows and timers in one page of a listing, unless the request names a number.
+pub const MODULE_LISTED_ROWS_DEFAULT: usize = 100;
+/// The most in one page. It is read without a pause.
+pub const MODULE_LISTED_ROWS: usize = 1_000;
+/// A page also ends with the row that takes it over this size.
+pub const MODULE_LISTED_BYTES: usize = 1 << 20;

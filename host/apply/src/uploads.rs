@@ -53,6 +53,7 @@ pub(super) fn put_chunk(
         // Also for a repeated upload: the component that was uploaded last is the one that the
         // operator means.
         blob.number = next_number(overlay)?;
+        blob.is_passed_over = false;
     }
     Ok(write_blob(overlay, &digest, &blob)?)
 }

@@ -206,6 +206,16 @@ pub struct ModuleRules {
     pub permissions_cover_paths: bool,
     /// Whether one unused component can be removed by its digest.
     pub discards_uploads: bool,
+    /// Whether a module uses only the leases that its caller could, and tells the state machine which
+    /// keys it attaches and for whom.
+    pub guards_leases: bool,
+    /// Whether `react` may repeat a write of its request exactly. Otherwise that is a fault.
+    pub allows_repeated_writes: bool,
+    /// Whether the previous version's settings are kept for a rollback, and an upload that the operator
+    /// has passed over is marked.
+    pub records_versions: bool,
+    /// Whether a slot keeps the reactions that its module has missed, until they are acknowledged.
+    pub records_missed_reactions: bool,
 }
 
 impl ModuleRules {
@@ -309,6 +319,10 @@ const V3: Rules = Rules {
         has_transaction_procedures: false,
         permissions_cover_paths: false,
         discards_uploads: false,
+        guards_leases: false,
+        allows_repeated_writes: false,
+        records_versions: false,
+        records_missed_reactions: false,
     },
 };
 
@@ -407,7 +421,17 @@ const V11: Rules = Rules {
 };
 
 /// Not released yet.
-const V12: Rules = Rules { name: "instar/12", ..V11 };
+const V12: Rules = Rules {
+    name: "instar/12",
+    modules: ModuleRules {
+        guards_leases: true,
+        allows_repeated_writes: true,
+        records_versions: true,
+        records_missed_reactions: true,
+        ..V11.modules
+    },
+    ..V11
+};
 
 // Only builds between two releases created clusters in these. Each value is that of the release
 // before or after, so they need no code of their own.
@@ -461,6 +485,20 @@ mod tests {
         let parsed: Vec<_> = names.iter().filter_map(|name| Environment::parse(name)).collect();
         assert_eq!(parsed, Environment::ALL);
         assert!(parsed.is_sorted());
+    }
+
+    #[test]
+    fn rules_of_the_newest_environment_hold_in_no_released_one() {
+        for environment in Environment::ALL {
+            let it = &environment.rules().modules;
+            let found = [
+                it.guards_leases,
+                it.allows_repeated_writes,
+                it.records_versions,
+                it.records_missed_reactions,
+            ];
+            assert_eq!(found, [environment >= Environment::V12; 4], "{environment}");
+        }
     }
 
     /// The rows build on each other, so an edit of one can change others.

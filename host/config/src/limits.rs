@@ -318,3 +318,6 @@ pub const WATCH_QUIET_BATCHES: usize = 256;
 pub fn fair_share(all: usize, others: usize, least: usize) -> usize {
     (all.saturating_sub(others) / 2).max(least)
 }
+
+/// The changes in one preview of the modules' reactions. Each needs a permission check and a read.
+pub const MODULE_PREVIEW_CHANGES: usize = 128;

@@ -245,6 +245,13 @@ fn module(module: &pb::ModuleStatus) -> Vec<Finding> {
             "once the upgrade is finalised, run `instarctl module activate` for it with --on-failure",
         ));
     }
+    if let Some(missed) = &module.missed_reactions {
+        found.push(Finding::Problem(
+            format!("module {name} has {missed}"),
+            "the keys and rows that it derives may be wrong: correct them, and run `instarctl module \
+             acknowledge`",
+        ));
+    }
     if !module.activation_failure.is_empty() {
         found.push(Finding::Problem(
             format!(

@@ -191,6 +191,27 @@ func (h *Host) Activate() {
 	h.Advance(0)
 }
 
+// Deploy replaces the module with another version, and runs that version's Init and OnActivate. Keys,
+// rows, leases and timers stay. If Init rejects the configuration, the version does not change.
+func (h *Host) Deploy(module instar.Module, config string) error {
+	h.t.Helper()
+	previous := h.module
+	h.module = module
+	if err := h.Configure(config); err != nil {
+		h.module = previous
+		return err
+	}
+	if module.OnActivate != nil {
+		h.Activate()
+	}
+	return nil
+}
+
+// SetRow writes a private row, as an earlier version may have left it. No hook runs.
+func (h *Host) SetRow(key, value string) {
+	h.rows[key] = []byte(value)
+}
+
 // Get returns a key, or nil if it does not exist.
 func (h *Host) Get(key string) *instar.KeyValue {
 	if found, ok := h.keys[key]; ok {
@@ -313,7 +334,7 @@ func (h *Host) reactToPage(page []instar.Event, caller instar.Caller) (*call, er
 		return struct{}{}, h.module.React(c, copyOfEvents(page))
 	})
 	for _, event := range page {
-		if _, conflict := run.changes[event.Key]; conflict && err == nil {
+		if put, isWritten := run.changes[event.Key]; isWritten && !isSame(put, event.Current) && err == nil {
 			err = fmt.Errorf("it wrote %q, which the entry writes too", event.Key)
 		}
 	}

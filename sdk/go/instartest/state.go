@@ -105,6 +105,14 @@ func copyOf(original instar.KeyValue) *instar.KeyValue {
 	return &original
 }
 
+// isSame reports whether two writes leave a key with the same value and lease. A delete is nil.
+func isSame(a, b *instar.KeyValue) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	return bytes.Equal(a.Value, b.Value) && a.Lease == b.Lease
+}
+
 func inRange(key, start, end string) bool {
 	return key >= start && (end == "" || key < end)
 }

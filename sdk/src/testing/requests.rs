@@ -247,8 +247,11 @@ impl Host {
             let page;
             (page, rest) = rest.split_at(page_length(rest));
             let mut effects = self.run::<M>(Export::React(page), at, caller).effects;
-            if let Some(conflict) = page.iter().find(|event| effects.keys.contains_key(&event.key))
-            {
+            let differs = |event: &&crate::Event| {
+                let current = event.current.as_ref().map(|kv| (kv.value.clone(), kv.lease));
+                effects.keys.get(&event.key).is_some_and(|written| *written != current)
+            };
+            if let Some(conflict) = page.iter().find(differs) {
                 let key = String::from_utf8_lossy(&conflict.key);
                 panic!("`react` wrote a key that the entry also writes: {key}");
             }

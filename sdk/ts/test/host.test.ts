@@ -244,3 +244,29 @@ test("the activation hook runs in steps", () => {
     assert.equal(store.get("step+++"), undefined);
   });
 });
+
+test("a new version migrates the rows that a test has seeded", () => {
+  const host = start({});
+  host.setRow("old", "7");
+  host.deploy({
+    name: "m",
+    version: "2",
+    onActivate() {
+      store.put("new", store.get("old") ?? "");
+      store.delete("old");
+    },
+  });
+  assert.deepEqual([host.row("old"), text(host.row("new") ?? new Uint8Array())], [undefined, "7"]);
+});
+
+test("react may only repeat a write of its request", () => {
+  const host = start({
+    react() {
+      kv.put("/a/index", "1");
+    },
+  });
+  host.put("/a/index", "1");
+  assert.throws(() => {
+    host.put("/a/index", "2");
+  }, /a key that the request writes/);
+});

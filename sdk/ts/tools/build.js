@@ -1,13 +1,14 @@
 // The `build` command: checks the types, bundles the module, and links it with the engine.
 
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
-import { dirname, join } from "node:path";
+import { SourceMap } from "node:module";
+import { dirname, join, relative } from "node:path";
 
 import { checkModule } from "./check.js";
 import { link } from "./link.js";
 import { bundle, ENTRY, Failure, OUTPUT, SDK } from "./run.js";
 
-/** Stack traces in the module's log refer to the lines of this file. */
+/** The script that the engine runs. */
 const BUNDLE = join(OUTPUT, "bundle.js");
 
 /** @param {string} file */
@@ -16,7 +17,7 @@ export async function build(file) {
   // With `require`, the module's top-level code runs inside `start`, which reports its exceptions.
   const contents = `
     import { start } from ${JSON.stringify(join(SDK, "src/runtime/exports.ts"))};
-    instarRun = start(() => require("./${ENTRY}").default);`;
+    instarRun = start(() => require("./${ENTRY}").default, instarSources());`;
   await bundle({
     stdin: { contents, resolveDir: ".", sourcefile: "start.js" },
     outfile: BUNDLE,
@@ -26,12 +27,42 @@ export async function build(file) {
     target: "es2023",
     // The script's value is the function that `glue.wat` calls.
     banner: { js: '(function (instarEngine) { "use strict"; let instarRun;' },
-    footer: { js: "return instarRun; })" },
+    sourcemap: "external",
   });
-  const module = link(readFileSync(BUNDLE));
+  const script = readFileSync(BUNDLE, "utf8");
+  // The declaration is hoisted, so it can follow the lines that it describes.
+  const sources = JSON.stringify(JSON.stringify(sourcesOf(script)));
+  const footer = `function instarSources() { return ${sources}; }\nreturn instarRun; })`;
+  const module = link(Buffer.from(script + footer));
   checkStart(module);
   mkdirSync(dirname(file), { recursive: true });
   writeFileSync(file, module);
+}
+
+/**
+ * Reduces the script's source map to lines, in the form of `Sources` in `src/log.ts`.
+ * @param {string} script
+ */
+function sourcesOf(script) {
+  /** @type {unknown} */
+  const payload = JSON.parse(readFileSync(`${BUNDLE}.map`, "utf8"));
+  const map = new SourceMap(/** @type {import("node:module").SourceMapPayload} */ (payload));
+  /** @type {string[]} */
+  const names = [];
+  /** @type {number[]} */
+  const runs = [];
+  let last = "";
+  for (const [line, text] of script.split("\n").entries()) {
+    const found = map.findEntry(line, Math.max(0, text.search(/\S/)));
+    if (!("originalSource" in found) || found.generatedLine !== line) continue;
+    const name = relative(".", join(OUTPUT, found.originalSource));
+    const run = `${name} ${found.originalLine - line}`;
+    if (run === last) continue;
+    last = run;
+    if (!names.includes(name)) names.push(name);
+    runs.push(line + 1, names.indexOf(name), found.originalLine + 1);
+  }
+  return [names, runs];
 }
 
 /**
@@ -69,6 +100,6 @@ function checkStart(bytes) {
     /** @type {() => void} */ (exports._initialize)();
   } catch (error) {
     if (!(error instanceof WebAssembly.RuntimeError)) throw error;
-    throw new Failure(`the module cannot start: ${lastLine || error.message} (see ${BUNDLE})`);
+    throw new Failure(`the module cannot start: ${lastLine || error.message}`);
   }
 }

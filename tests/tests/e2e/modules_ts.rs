@@ -117,7 +117,9 @@ async fn check_runtime(user: &Project) -> Result<()> {
     ensure!(error.contains(&"€".repeat(1365)) && !error.contains(&"€".repeat(1366)), "{error}");
     user.expect_error("module call runtime fail", "runtime").await?;
     user.wait_for("module logs runtime", |it| it.contains(r#"about to fail {"times":1}"#)).await?;
-    let stack = "uncaught TypeError: on demand at fail (bundle.js:";
+    let source = include_str!("../../modules/runtime-ts/src/index.ts");
+    let line = source.lines().take_while(|line| !line.contains("on demand")).count() + 1;
+    let stack = &format!("uncaught TypeError: on demand at fail (src/index.ts:{line})");
     user.wait_for("module logs runtime", |it| it.contains(stack)).await?;
     user.run("module call runtime fill").await?;
     user.expect("module query runtime collect", "128").await

@@ -1,4 +1,4 @@
-// One module: its status and cost, its settings, and the views for calls and logs.
+// One module: its status and cost, its settings, and the views for calls, data and logs.
 
 import { LONG, call } from "../../api/client.js";
 import { digestName } from "../../lib/bytes.js";
@@ -24,6 +24,7 @@ import {
 import { logsView } from "./logs.js";
 import { grantList, statusBadge } from "./parts.js";
 import { procedureView } from "./procedure.js";
+import { rowsView } from "./rows.js";
 import { activationForm } from "./settings.js";
 
 /**
@@ -79,6 +80,21 @@ function actions({ name, digest, enabled }, refresh) {
   ];
 }
 
+/** @param {Api.Module} module @param {() => unknown} refresh */
+function missedReactions({ name, missed_reactions: missed }, refresh) {
+  if (!missed) return false;
+  const [first, revision] = [missed.first_revision, missed.last_revision];
+  const where =
+    first === revision ? `At revision ${first}` : `From revision ${first} to ${revision}`;
+  const acknowledge = () => call("Module/Acknowledge", { name, revision }).then(refresh);
+  return notice(
+    "bad",
+    counted(missed.count, "missed reaction"),
+    `${where}: ${missed.reason ?? ""}. The keys and rows that the module derives may be wrong. `,
+    mayAdminister() && button("Acknowledge", acknowledge, "small"),
+  );
+}
+
 /** @param {Api.ModuleWork[]} works */
 function cost(works) {
   const rows = works
@@ -121,6 +137,7 @@ function overview(name, signal) {
         ? `${counted(module.failures, "failure")} in a row`
         : "Last failure";
       return [
+        missedReactions(module, view.refresh),
         module.last_failure &&
           notice(module.failures ? "bad" : "info", failures, module.last_failure),
         card(
@@ -165,6 +182,7 @@ const VIEWS = [
   ["", "Overview", overview],
   ["settings", "Settings", settings],
   ["call", "Call and query", procedureView],
+  ["rows", "Private data", rowsView],
   ["logs", "Logs", logsView],
 ];
 

@@ -30,10 +30,12 @@ export const EXAMPLES = {
 };
 
 /** @param {Api.Module} module */
-export function statusBadge({ removing, enabled, disabled_by_failures, failures }) {
+export function statusBadge(module) {
+  const { removing, enabled, disabled_by_failures, failures } = module;
   if (removing) return badge("neutral", "Removing");
   if (disabled_by_failures) return badge("bad", "Disabled by failures");
   if (!enabled) return badge("neutral", "Disabled");
+  if (!failures && module.missed_reactions) return badge("warn", "Missed reactions");
   return failures ? badge("warn", "Failing") : badge("good", "Active");
 }
 

@@ -44,6 +44,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "mvcc/compaction_hash.rs",
     "mvcc/counters.rs",
     "mvcc/deferred.rs",
+    "mvcc/holders.rs",
     "mvcc/index.rs",
     "mvcc/key_value.rs",
     "mvcc/listing.rs",

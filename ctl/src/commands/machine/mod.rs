@@ -140,7 +140,14 @@ pub async fn rollback(mut invocation: Invocation) -> Result<(), Failure> {
     let (client, output) = connect(&mut invocation).await?;
     let request = pb::RollbackRequest { expected_active };
     let machines = rpc!(client, Never, machine.rollback(request))?;
-    output.print(&Reply::Machines(machines))
+    let active = machines.components.iter().find(|it| it.digest == machines.active);
+    let label = active.map(|it| format!("{} {} ", it.name, it.version)).unwrap_or_default();
+    let digest = digest_name(&machines.active);
+    output.print(&Reply::Machines(machines))?;
+    if output.format == Format::Simple {
+        line(format!("Rolled back: {label}({digest}) is active now."))?;
+    }
+    Ok(())
 }
 
 pub async fn finalise(mut invocation: Invocation) -> Result<(), Failure> {

@@ -5,12 +5,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use instar_config::limits::MODULE_DEFAULT_FUEL;
 use proto::etcdserverpb as pb;
 use proto::instar::v1 as module_pb;
 use tokio::task::LocalSet;
 
 use super::local_server::LocalServer;
-use super::monitor::{Rate, json, rates, statistics, text};
+use super::monitor::{Rate, fuel_shares, json, rates, statistics, text};
 use super::project::Project;
 use super::rollout::Activation;
 use crate::client::Client;
@@ -73,13 +74,19 @@ pub async fn bench(mut invocation: Invocation) -> Result<(), Failure> {
         reports.push(print(report)?);
         rates.extend(of_calls);
     }
+    let fuel = activation.settings.and_then(|it| it.fuel).filter(|fuel| *fuel != 0);
+    let fuel = fuel.unwrap_or(MODULE_DEFAULT_FUEL);
     line(match format {
         Format::Json => {
             let loads = array(reports.iter().map(Report::json).collect());
-            Object::new().raw("loads", loads).raw("modules", json(&rates)).end()
+            Object::new()
+                .raw("loads", loads)
+                .raw("modules", json(&rates))
+                .raw("fuel_limit", fuel)
+                .end()
         }
         _ if rates.is_empty() => NEVER_RAN.to_owned(),
-        _ => format!("\n{}", text(&rates)),
+        _ => format!("\n{}\n\n{}", text(&rates), fuel_shares(&rates, fuel)),
     })?;
     reports.iter().try_for_each(Report::check)
 }

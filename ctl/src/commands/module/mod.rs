@@ -13,6 +13,7 @@ pub mod local_server;
 pub mod monitor;
 pub mod procedure;
 pub mod project;
+pub mod repair;
 mod rollout;
 mod rust_project;
 mod sdk_files;
@@ -130,12 +131,18 @@ async fn print_config(mut invocation: Invocation, name: &str) -> Result<(), Fail
         return Err(Failure::arguments(message));
     }
     let (client, _) = connect(&mut invocation).await?;
-    let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?.modules;
-    let module = modules.into_iter().find(|module| module.name == name).ok_or_else(|| {
+    let (_, module) = status(&client, name).await?;
+    write_out(module.settings.unwrap_or_default().config())
+}
+
+/// Lists the modules, and finds one that has been activated.
+async fn status(client: &Client, name: &str) -> Result<(pb::Modules, pb::ModuleStatus), Failure> {
+    let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
+    let module = modules.modules.iter().find(|it| it.name == name).cloned().ok_or_else(|| {
         Failure::error(format!("there is no activated module {name:?}"))
             .with_hint("`module list` shows the available modules")
     })?;
-    write_out(module.settings.unwrap_or_default().config())
+    Ok((modules, module))
 }
 
 /// Parses `--digest`. Empty if it is not given.

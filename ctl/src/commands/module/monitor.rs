@@ -165,6 +165,15 @@ pub(crate) fn text(rates: &[Rate]) -> String {
     table.to_string()
 }
 
+/// Compares the fuel of an average run of each export with the limit for one request.
+pub(crate) fn fuel_shares(rates: &[Rate], limit: u64) -> String {
+    let share = |Rate { export, fuel_per_run, .. }: &Rate| {
+        format!("{export} {:.2} %", 100.0 * fuel_per_run / limit as f64)
+    };
+    let shares = Vec::from_iter(rates.iter().map(share)).join(", ");
+    format!("Fuel per run, of the {limit} that --fuel allows for a request: {shares}")
+}
+
 pub(crate) fn json(rates: &[Rate]) -> String {
     let rate = |rate: &Rate| {
         Object::new()
@@ -199,6 +208,10 @@ mod tests {
         assert_eq!((rate.us_per_run, rate.fuel_per_run, rate.busy_percent), (1000.0, 20.0, 1.0));
         // The member restarted, which reset its counters.
         assert_eq!(rates(&[work(10, 100, 1_000)], &[work(4, 8, 40)], two)[0].runs, 4);
+        assert!(
+            fuel_shares(&found, 80)
+                .ends_with("of the 80 that --fuel allows for a request: call 25.00 %")
+        );
         assert!(text(&found).contains("1000"), "{}", text(&found));
     }
 }

@@ -87,7 +87,12 @@ impl<T: Keyed> Batches<T> {
         while self.batch(keys_max)?.is_some() {
             count += 1;
         }
-        self.file.rewind()?;
+        self.rewind()?;
         Ok(count)
+    }
+
+    /// Starts again, after the last batch.
+    pub fn rewind(&mut self) -> Result<(), Failure> {
+        Ok(self.file.rewind()?)
     }
 }

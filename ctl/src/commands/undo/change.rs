@@ -20,6 +20,18 @@ pub struct Change {
     /// The `mod_revision` that the key must have. 0 if it must not exist.
     #[prost(int64, tag = "4")]
     pub guard: i64,
+    #[prost(enumeration = "Fate", tag = "5")]
+    pub fate: i32,
+}
+
+/// What the plan does with a key that is not as it was, unless a module derives that key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub enum Fate {
+    Write = 0,
+    /// The flags say to leave it.
+    Keep = 1,
+    ChangedSince = 2,
+    LeaseGone = 3,
 }
 
 impl Change {
@@ -27,7 +39,8 @@ impl Change {
     pub fn new(key: Bytes, wanted: Option<&KeyValue>, current: Option<&KeyValue>) -> Self {
         let value = wanted.map(|it| it.value.clone());
         let lease = wanted.map_or(0, |it| it.lease);
-        Self { key, value, lease, guard: current.map_or(0, |it| it.mod_revision) }
+        let guard = current.map_or(0, |it| it.mod_revision);
+        Self { key, value, lease, guard, fate: Fate::Write.into() }
     }
 
     pub fn is_done(&self, current: Option<&KeyValue>) -> bool {

@@ -7,11 +7,13 @@
 //! Invariants:
 //! - Each write is guarded by the `mod_revision` that the plan saw.
 //! - A key that already is as wanted is left out, so a second run continues the first.
-//! - Memory does not depend on the number of keys.
+//! - A key that a module derives from the others is left to that module (`derived`).
+//! - Memory depends only on the number of such keys.
 
 mod archived;
 mod backup;
 mod change;
+mod derived;
 mod plan;
 mod prefix;
 mod report;
@@ -65,9 +67,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         only_missing: invocation.flag("only-missing"),
         drop_lost_leases: invocation.flag("drop-lost-leases"),
     };
-    let mut plan = Plan::new(&client, &mut report, batch_keys, wanted)?;
+    let mut plan = Plan::new(&client, &mut report, batch_keys, wanted).await?;
     make_plan(&invocation, &mode, &spans, &mut plan).await.map_err(explain)?;
-    let (changes, transactions) = plan.finish()?;
+    let (changes, transactions) = plan.finish().await?;
     report.planned(transactions)?;
     if is_dry_run {
         return Ok(());

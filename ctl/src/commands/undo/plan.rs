@@ -6,7 +6,8 @@ use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
 
-use super::change::{Change, Changes};
+use super::change::{Change, Changes, Fate};
+use super::derived::{self, Derived};
 use super::report::{Report, Skip};
 use crate::client::Client;
 use crate::commands::rpc;
@@ -30,17 +31,21 @@ pub struct Plan<'a> {
     pub batch_keys: usize,
     wanted: Wanted,
     changes: Spool<Change>,
+    /// If the server has modules, changes wait here until it is known which keys those derive.
+    undecided: Option<Spool<Change>>,
     leases: HashMap<i64, bool>,
 }
 
 impl<'a> Plan<'a> {
-    pub fn new(
+    pub async fn new(
         client: &'a Client,
         report: &'a mut Report,
         batch_keys: usize,
         wanted: Wanted,
     ) -> Result<Self, Failure> {
+        let has_modules = derived::has_modules(client).await?;
         Ok(Self {
+            undecided: if has_modules { Some(Spool::new()?) } else { None },
             client,
             report,
             batch_keys,
@@ -59,24 +64,64 @@ impl<'a> Plan<'a> {
         has_changed: bool,
     ) -> Result<(), Failure> {
         let mut change = Change::new(key, past.as_ref(), current.as_ref());
-        let is_kept = self.wanted.only_missing && current.is_some();
-        let is_open = !is_kept && !change.is_done(current.as_ref());
-        if is_open && change.lease != 0 && !self.has_lease(change.lease).await? {
-            if self.wanted.drop_lost_leases {
+        if change.is_done(current.as_ref()) {
+            self.report.unchanged();
+            return Ok(());
+        }
+        let fate = if self.wanted.only_missing && current.is_some() {
+            Fate::Keep
+        } else {
+            let is_lease_gone = change.lease != 0 && !self.has_lease(change.lease).await?;
+            if is_lease_gone && self.wanted.drop_lost_leases {
                 change.lease = 0;
-            } else if !has_changed {
-                return self.report.skip(&change, Skip::LeaseGone);
+            }
+            if change.is_done(current.as_ref()) {
+                Fate::Keep
+            } else if has_changed {
+                Fate::ChangedSince
+            } else if is_lease_gone && change.lease != 0 {
+                Fate::LeaseGone
+            } else {
+                Fate::Write
+            }
+        };
+        change.set_fate(fate);
+        match &mut self.undecided {
+            Some(undecided) => undecided.push(&change),
+            None => self.decide(&change),
+        }
+    }
+
+    fn decide(&mut self, change: &Change) -> Result<(), Failure> {
+        match change.fate() {
+            Fate::Write => {
+                self.report.change(change)?;
+                self.changes.push(change)
+            }
+            Fate::Keep => {
+                self.report.unchanged();
+                Ok(())
+            }
+            Fate::ChangedSince => self.report.skip(change, Skip::ChangedSince),
+            Fate::LeaseGone => self.report.skip(change, Skip::LeaseGone),
+        }
+    }
+
+    /// Decides the changes that have waited. Those that are not written are previewed too, so that no key
+    /// which is derived from them is restored.
+    async fn leave_out_derived(&mut self, mut undecided: Changes) -> Result<(), Failure> {
+        let derived = Derived::of(self.client, &mut undecided).await?;
+        undecided.rewind()?;
+        while let Some(batch) = undecided.batch(self.batch_keys)? {
+            for change in batch {
+                match derived.module_of(&change.key) {
+                    Some(module) => self.report.derived(&change, module)?,
+                    None => self.decide(&change)?,
+                }
             }
         }
-        if is_kept || change.is_done(current.as_ref()) {
-            self.report.unchanged();
-            Ok(())
-        } else if has_changed {
-            self.report.skip(&change, Skip::ChangedSince)
-        } else {
-            self.report.change(&change)?;
-            self.changes.push(&change)
-        }
+        self.report.set_modules(derived);
+        Ok(())
     }
 
     async fn has_lease(&mut self, id: i64) -> Result<bool, Failure> {
@@ -93,7 +138,10 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the changes, and the number of transactions that they take.
-    pub fn finish(self) -> Result<(Changes, u64), Failure> {
+    pub async fn finish(mut self) -> Result<(Changes, u64), Failure> {
+        if let Some(undecided) = self.undecided.take() {
+            self.leave_out_derived(undecided.finish()?).await?;
+        }
         let mut changes = self.changes.finish()?;
         let transactions = changes.count_batches(self.batch_keys)?;
         Ok((changes, transactions))

@@ -7,6 +7,7 @@ use instar_config::logging::printable;
 use serde_json::json;
 
 use super::change::Change;
+use super::derived::Derived;
 use crate::failure::Failure;
 use crate::output::line;
 
@@ -32,6 +33,8 @@ struct Counts {
     /// Of those, the keys whose lease is gone.
     without_lease: u64,
     unchanged: u64,
+    /// The keys that are left to modules.
+    derived: u64,
     written: u64,
 }
 
@@ -39,6 +42,7 @@ pub struct Report {
     is_json: bool,
     lists_all: bool,
     counts: Counts,
+    modules: Derived,
     /// It is drawn only on a terminal.
     bar: ProgressBar,
 }
@@ -58,6 +62,7 @@ impl Report {
             is_json,
             lists_all,
             counts: Counts::default(),
+            modules: Derived::default(),
             bar: bar(u64::MAX, "Planning: {pos} keys"),
         }
     }
@@ -104,6 +109,44 @@ impl Report {
         self.list("skip", change, Some(reason))
     }
 
+    /// Counts a key that is left to a module.
+    pub fn derived(&mut self, change: &Change, module: &str) -> Result<(), Failure> {
+        self.counts.derived += 1;
+        self.bar.inc(1);
+        if !self.lists_all && self.counts.derived > LISTED_CHANGES {
+            return Ok(());
+        }
+        self.list("leave", change, Some(format!("the module {module} derives it")))
+    }
+
+    pub fn set_modules(&mut self, modules: Derived) {
+        self.modules = modules;
+    }
+
+    /// Says what happens to the data of the modules that are granted keys of the undo.
+    fn explain_modules(&self) -> Result<(), Failure> {
+        for (name, reaction) in &self.modules.0 {
+            let effect = match reaction.keys.first() {
+                Some(key) => format!(
+                    "derives {} from these changes, such as {}; the undo leaves those to it",
+                    keys(reaction.keys.len() as u64),
+                    printable(key)
+                ),
+                None => "is granted some of these keys, and sees ordinary writes".to_owned(),
+            };
+            line(format!(
+                "The module {name} {effect}. Its private rows and timers are not restored."
+            ))?;
+            if reaction.is_incomplete {
+                line(format!(
+                    "The reaction of {name} could not be previewed. If it derives keys, leave them out \
+                     with --prefix."
+                ))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Counts a key that already is as wanted.
     pub fn unchanged(&mut self) {
         self.counts.unchanged += 1;
@@ -112,16 +155,23 @@ impl Report {
 
     pub fn planned(&self, transactions: u64) -> Result<(), Failure> {
         self.bar.finish_and_clear();
-        let Counts { restore, revert, delete, skipped, unchanged, .. } = self.counts;
+        let Counts { restore, revert, delete, skipped, unchanged, derived, .. } = self.counts;
         if self.is_json {
-            let plan = json!({
+            let mut plan = json!({
                 "restore": restore, "revert": revert, "delete": delete, "skipped": skipped,
                 "unchanged": unchanged, "transactions": transactions,
             });
+            if !self.modules.0.is_empty() {
+                plan["left_to_modules"] = derived.into();
+                plan["modules"] = self.modules.0.keys().cloned().collect();
+            }
             return line(json!({ "plan": plan }).to_string());
         }
-        let others = format!("{skipped} skipped, {unchanged} already as wanted");
-        if transactions + skipped + unchanged == 0 {
+        let mut others = format!("{skipped} skipped, {unchanged} already as wanted");
+        if derived > 0 {
+            others += &format!(", {derived} left to modules");
+        }
+        if transactions + skipped + unchanged + derived == 0 {
             return line("Nothing to undo: no key matches, now or then.");
         }
         if transactions == 0 {
@@ -137,6 +187,7 @@ impl Report {
             "Plan: restore {}, revert {revert}, delete {delete}; {others}.",
             keys(restore)
         ))?;
+        self.explain_modules()?;
         if transactions > 1 {
             line(format!(
                 "This undo is not atomic: clients see its {transactions} transactions one by one. If \

@@ -1,12 +1,14 @@
-//! Admin requests for modules: upload, download, activate, configure, disable and remove.
+//! Admin requests for modules: upload, download, activate, configure, roll back, disable, remove, and
+//! read their rows.
 //!
 //! The caller has awaited a read index, so this member's state has every earlier change.
 
 use bytes::Bytes;
-use instar_apply::{Checked, Handle, HookState, MachineDigest};
+use instar_apply::{Checked, Handle, HookState, MachineDigest, NewSettings};
 use instar_raft::MemberRecord;
 use instar_runtime::{Fault, Module};
 use instar_storage::component_digest;
+use instar_storage::host_table::digest_name;
 use proto::instar::log::host_command::Kind;
 use proto::instar::{log as log_pb, v1 as pb};
 
@@ -32,7 +34,7 @@ pub async fn put(
     Ok(pb::PutModuleResponse { digest, modules: Some(list(shared)?) })
 }
 
-/// An empty digest means the most recently uploaded component. Empty grants mean the stored ones.
+/// An empty digest means that of [`default_version`]. Empty grants mean the stored ones.
 pub async fn activate(
     Admin { shared, handle }: Admin<'_>,
     request: pb::ActivateModuleRequest,
@@ -44,10 +46,11 @@ pub async fn activate(
     if settings.is_some() {
         upgrade::require(shared, |rules| rules.modules.has_settings, "module settings")?;
     }
-    let digest = if digest.is_empty() { newest(shared, &name).await? } else { digest };
+    let digest = if digest.is_empty() { default_version(shared, &name).await? } else { digest };
     prepare(shared, &digest).await?;
     let prefixes = if grants.is_empty() { default_grants(shared, &name, &digest)? } else { grants };
-    let checked = check_settings(shared, &name, &digest, settings.clone(), prefixes.clone());
+    let new = NewSettings::Changed(settings.clone());
+    let checked = check_settings(shared, &name, &digest, new, prefixes.clone());
     let activate = log_pb::ActivateModule {
         has_activation_hook: checked.await?.has_activation_hook,
         name,
@@ -55,8 +58,90 @@ pub async fn activate(
         prefixes,
         failure_policy,
         settings,
+        is_rollback: false,
     };
     propose(handle, Kind::ActivateModule(activate)).await
+}
+
+/// The version for an activation without a digest: the most recent upload that was not passed over.
+async fn default_version(shared: &Shared, name: &str) -> Result<Bytes, RequestError> {
+    let newest = newest(shared, name).await?;
+    let Some(slot) = slot(shared, name)? else { return Ok(newest) };
+    let blobs = instar_apply::blobs(&*shared.views.latest()).map_err(unavailable)?;
+    if blobs.get(&digest_of(&newest)?).is_some_and(|blob| blob.is_passed_over) {
+        return Ok(slot.digest);
+    }
+    // Earlier environments do not record whether it was uploaded again after it was replaced.
+    let records_versions = upgrade::environment(shared)?.rules().modules.records_versions;
+    if !records_versions && !slot.enabled && newest == slot.previous {
+        let message = format!(
+            "the most recent upload of {name:?} is the version that was replaced: pass --digest {} for \
+             the version that was disabled, or --digest {} for that upload",
+            digest_name(&slot.digest),
+            digest_name(&newest)
+        );
+        return Err(reject(FAILED_PRECONDITION, message));
+    }
+    Ok(newest)
+}
+
+pub async fn roll_back(
+    Admin { shared, handle }: Admin<'_>,
+    pb::RollbackModuleRequest { name, expected_previous }: pb::RollbackModuleRequest,
+) -> Result<(), RequestError> {
+    upgrade::require(shared, |rules| rules.modules.records_versions, "rollbacks of modules")?;
+    upgrade::check_upload(shared).await?;
+    let Some(slot) = slot(shared, &name)?.filter(|slot| !slot.removing) else {
+        let message = format!("there is no activated module {name:?}: see `instarctl module list`");
+        return Err(reject(NOT_FOUND, message));
+    };
+    let Some(pb::ModuleRollback { digest, grants, settings, .. }) = slot.rollback else {
+        let message = if slot.previous.is_empty() {
+            format!("the module {name:?} has no previous version")
+        } else {
+            format!(
+                "the module {name:?} was rolled back already, or its previous settings are from before \
+                 the cluster's upgrade; `instarctl module activate {name} --digest {}` activates its \
+                 other version with the current settings",
+                digest_name(&slot.previous)
+            )
+        };
+        return Err(reject(FAILED_PRECONDITION, message));
+    };
+    if !expected_previous.is_empty() && expected_previous != digest {
+        let message = "the module's version has changed meanwhile: see `instarctl module list`";
+        return Err(reject(FAILED_PRECONDITION, message));
+    }
+    prepare(shared, &digest).await?;
+    let checked = check_settings(shared, &name, &digest, NewSettings::Restored(settings), grants);
+    let has_activation_hook = checked.await?.has_activation_hook;
+    let activate = log_pb::ActivateModule {
+        name,
+        digest,
+        has_activation_hook,
+        is_rollback: true,
+        ..Default::default()
+    };
+    propose(handle, Kind::ActivateModule(activate)).await
+}
+
+pub async fn acknowledge(
+    Admin { shared, handle }: Admin<'_>,
+    pb::AcknowledgeReactionsRequest { name, revision }: pb::AcknowledgeReactionsRequest,
+) -> Result<(), RequestError> {
+    let features = "records of missed reactions";
+    upgrade::require(shared, |rules| rules.modules.records_missed_reactions, features)?;
+    let seen = log_pb::AcknowledgeReactions { name, revision };
+    propose(handle, Kind::AcknowledgeReactions(seen)).await
+}
+
+pub async fn rows(
+    shared: &Shared,
+    request: pb::ModuleRowsRequest,
+) -> Result<pb::ModuleRows, RequestError> {
+    let (view, time_ms) = (shared.views.latest(), shared.node.raft.time_ms());
+    let page = blocking(move || instar_apply::module_rows(&*view, &request, time_ms));
+    page.await?.map_err(|error| shared.query_error(error))
 }
 
 pub async fn disable(
@@ -114,7 +199,8 @@ pub async fn configure(
         return Err(reject(FAILED_PRECONDITION, format!("the module {name:?} is being removed")));
     }
     let settings = Some(settings.unwrap_or_default());
-    check_settings(shared, &name, &slot.digest, settings.clone(), slot.prefixes).await?;
+    let new = NewSettings::Changed(settings.clone());
+    check_settings(shared, &name, &slot.digest, new, slot.prefixes).await?;
     propose(handle, Kind::ConfigureModule(log_pb::ConfigureModule { name, settings })).await
 }
 
@@ -124,7 +210,7 @@ async fn check_settings(
     shared: &Shared,
     name: &str,
     digest: &[u8],
-    changes: Option<pb::ModuleSettings>,
+    new: NewSettings,
     grants: Vec<Bytes>,
 ) -> Result<Checked, RequestError> {
     if !upgrade::environment(shared)?.rules().modules.has_settings {
@@ -142,7 +228,7 @@ async fn check_settings(
     let view = shared.views.latest();
     let registry = shared.machines.clone();
     let checked = blocking(move || {
-        instar_apply::check_module_settings(&view, &registry, &module, changes.as_ref(), &grants)
+        instar_apply::check_module_settings(&view, &registry, &module, &new, &grants)
     });
     checked.await?.map_err(|error| shared.query_error(error))
 }
@@ -276,7 +362,7 @@ async fn prepare(shared: &Shared, digest: &Bytes) -> Result<(), RequestError> {
         let modules = list(shared)?;
         let component = modules.components.iter().find(|it| it.digest == *digest);
         let Some(component) = component.filter(|it| it.received_bytes == it.size_bytes) else {
-            let name = instar_storage::host_table::digest_name(digest);
+            let name = digest_name(digest);
             let message =
                 format!("the module {name} is missing or not fully uploaded: put it first");
             return Err(reject(NOT_FOUND, message));
@@ -340,6 +426,17 @@ fn status(slot: log_pb::ModuleSlot, hook: HookState, has_settings: bool) -> pb::
             HookState::Failed(reason) => reason,
         },
         usage: None,
+        rollback: slot.rollback.map(|mut rollback| {
+            rollback.settings.iter_mut().for_each(|settings| settings.config = None);
+            rollback
+        }),
+        missed_reactions: slot.missed_reactions.map(|missed| {
+            let reason = match missed.reason.as_str() {
+                "" => "its writes were rejected, or the changes could not be read",
+                code => Fault::explain(code),
+            };
+            pb::MissedReactions { reason: reason.to_owned(), ..missed }
+        }),
     }
 }
 

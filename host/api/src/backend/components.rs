@@ -7,7 +7,8 @@ use instar_node::scheduler::Slot;
 use instar_runtime::Telemetry;
 use proto::instar::kv::Identity;
 use proto::instar::v1::{
-    CallModuleRequest, CallModuleResponse, QueryModuleRequest, QueryModuleResponse,
+    CallModuleRequest, CallModuleResponse, PreviewReactionsRequest, PreviewReactionsResponse,
+    QueryModuleRequest, QueryModuleResponse,
 };
 
 use super::identity::IdentityBackend;
@@ -56,6 +57,14 @@ pub trait ProcedureBackend: KvBackend {
         identity: Option<Identity>,
         slot: Slot,
     ) -> impl Future<Output = Result<Option<Wait>, RequestError>> + Send;
+
+    /// Finds the keys that modules would write in reaction to some changes, on this member's state.
+    fn preview_reactions(
+        &self,
+        request: PreviewReactionsRequest,
+        identity: Option<Identity>,
+        slot: Slot,
+    ) -> impl Future<Output = Result<PreviewReactionsResponse, RequestError>> + Send;
 
     /// The calls that wait on this member, which all backends share.
     fn waiters(&self) -> &Waiters;

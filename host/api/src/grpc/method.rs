@@ -80,6 +80,10 @@ methods! {
     "/instar.v1.Module/Disable" => ModuleDisable,
     "/instar.v1.Module/Remove" => ModuleRemove,
     "/instar.v1.Module/Discard" => ModuleDiscard,
+    "/instar.v1.Module/Rollback" => ModuleRollback,
+    "/instar.v1.Module/Acknowledge" => ModuleAcknowledge,
+    "/instar.v1.Module/Rows" => ModuleRows,
+    "/instar.v1.Module/Preview" => ModulePreview,
     "/instar.v1.Module/Call" => ModuleCall,
     "/instar.v1.Module/Query" => ModuleQuery,
     "/instar.v1.Module/Configure" => ModuleConfigure,
@@ -150,7 +154,7 @@ impl Method {
                 true
             }
             ModulePut | ModuleActivate | ModuleConfigure | ModuleDisable | ModuleRemove
-            | ModuleDiscard => true,
+            | ModuleDiscard | ModuleRollback | ModuleAcknowledge => true,
             Auth(AuthMethod::Authenticate) => false,
             Auth(AuthMethod::Other(request)) => !matches!(
                 request,

@@ -77,6 +77,23 @@ pub async fn would_wait(
     wait.await?.map_err(|error| shared.query_error(error))
 }
 
+/// Runs the modules' reactions on this member's state without applying them.
+pub async fn preview(
+    shared: &Shared,
+    pool: &QueryPool,
+    slot: Slot,
+    request: pb::PreviewReactionsRequest,
+    identity: Option<kv::Identity>,
+) -> Result<pb::PreviewReactionsResponse, RequestError> {
+    let views = shared.views.clone();
+    let machines = shared.machines.clone();
+    let time_ms = shared.node.raft.time_ms();
+    let found = pool.run_charged(slot, move |_| {
+        instar_apply::preview_reactions(&views.latest(), &machines, request, identity, time_ms)
+    });
+    found.await?.map_err(|error| shared.query_error(error))
+}
+
 /// Appends advice to the rejection for a module that is inactive or ran out of fuel. The advice is
 /// not part of the applied result, because that is hashed into the state digest and must be
 /// identical across releases.

@@ -411,9 +411,13 @@ async fn dispatch_rare<C: Backend>(
         | Method::ModuleDisable
         | Method::ModuleRemove
         | Method::ModuleDiscard
+        | Method::ModuleRollback
+        | Method::ModuleAcknowledge
+        | Method::ModuleRows
         | Method::ModuleConfigure
         | Method::ModuleStatistics => module::unary(service, method, caller, message).await,
         Method::ModuleCall => procedure::unary_call(service, caller, message).await,
+        Method::ModulePreview => procedure::preview(service, caller, message).await,
         Method::ModuleQuery => procedure::unary_query(service, caller, message).await,
         Method::Lock | Method::Unlock => lock::unary(service, method, caller, message).await,
         Method::Campaign | Method::Proclaim | Method::Leader | Method::Resign => {

@@ -51,7 +51,7 @@ pub(super) fn reason<C: KvBackend>(
             !(has_state && QueryModuleRequest::decode(&message[..]).is_ok_and(|it| it.serializable))
         }
         MemberList => MemberListRequest::decode(&message[..]).is_ok_and(|it| it.linearizable),
-        Put | DeleteRange | Compact | Watch | ModuleCall | Auth(_) => true,
+        Put | DeleteRange | Compact | Watch | ModuleCall | ModulePreview | Auth(_) => true,
         LeaseGrant | LeaseRevoke | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases => true,
         Lock | Unlock | Campaign | Proclaim | Leader | Observe | Resign => true,
         // The health checks and the operator's calls concern this member.

@@ -28,7 +28,7 @@ pub(crate) async fn unary<C: AdminBackend>(
     identity::require_root(service, caller).await?;
     match method {
         Method::ModuleStatistics => return Ok(Frame::message(&statistics(service))),
-        Method::ModuleList => {}
+        Method::ModuleList | Method::ModuleRows | Method::ModuleAcknowledge => {}
         _ => check_upgrades_allowed(service)?,
     }
     let admin = caught_up(service).await?;
@@ -38,6 +38,11 @@ pub(crate) async fn unary<C: AdminBackend>(
         Method::ModuleDisable => module::disable(admin, decode(message)?).await?,
         Method::ModuleRemove => module::remove(admin, decode(message)?).await?,
         Method::ModuleDiscard => module::discard(admin, decode(message)?).await?,
+        Method::ModuleRollback => module::roll_back(admin, decode(message)?).await?,
+        Method::ModuleAcknowledge => module::acknowledge(admin, decode(message)?).await?,
+        Method::ModuleRows => {
+            return Ok(Frame::message(&module::rows(admin.shared, decode(message)?).await?));
+        }
         _ => return Ok(Frame::message(&module::list_with_usage(admin.shared).await?)),
     }
     Ok(Frame::message(&module::list(admin.shared)?))

@@ -108,6 +108,27 @@ pub(crate) async fn query<C: ProcedureBackend>(
     identity::until_current(service, caller, attempt).await
 }
 
+/// Module.Preview, which is scheduled like a query.
+pub(crate) async fn preview<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let request: &pb::PreviewReactionsRequest = &decode(message)?;
+    check_metadata(service, caller, false)?;
+    let room = admission::reserve_room(caller).await;
+    service.backend.read_index().await?;
+    let attempt = |principal| async move {
+        identity::check_module_caller(service, &principal)?;
+        let (principal, slot) =
+            admit(service, caller, principal, Work::ModuleQuery, Rate::Uncounted).await?;
+        let identity = principal.identity();
+        let preview = pin!(service.backend.preview_reactions(request.clone(), identity, slot));
+        Ok(caller.account.time(Stage::Read, preview).await?)
+    };
+    Ok(room.fill(Frame::message(&identity::until_current(service, caller, attempt).await?)))
+}
+
 /// Waits for a request's turn. If that takes any time, checks its caller again.
 async fn admit<C: ProcedureBackend>(
     service: &Service<C>,

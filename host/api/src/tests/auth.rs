@@ -297,6 +297,9 @@ async fn host_served_calls_check_permissions() {
         ("/instar.v1.Machine/Get", Vec::new(), false),
         ("/instar.v1.Machine/Repair", Vec::new(), false),
         ("/instar.v1.Module/Configure", Vec::new(), false),
+        ("/instar.v1.Module/Rollback", Vec::new(), false),
+        ("/instar.v1.Module/Acknowledge", Vec::new(), false),
+        ("/instar.v1.Module/Rows", Vec::new(), false),
         // As in an execution environment without module permissions.
         ("/instar.v1.Module/Call", call_module, false),
     ] {

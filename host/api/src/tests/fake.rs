@@ -565,6 +565,15 @@ impl ProcedureBackend for Fake {
         unsupported()
     }
 
+    async fn preview_reactions(
+        &self,
+        _: proto::instar::v1::PreviewReactionsRequest,
+        _: Option<Identity>,
+        _: Slot,
+    ) -> Result<proto::instar::v1::PreviewReactionsResponse, RequestError> {
+        unsupported()
+    }
+
     fn waiters(&self) -> &Waiters {
         &self.waiters
     }

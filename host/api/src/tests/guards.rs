@@ -69,7 +69,7 @@ fn decision(route: Route, has_gateway: bool) -> (&'static [Role], Guard, &'stati
 }
 
 /// Instar's own methods, and whether each needs `--machine-upgrades` on a public address.
-const METHODS: [(&str, bool); 38] = [
+const METHODS: [(&str, bool); 42] = [
     ("Browse/Level", false),
     ("Browse/Measure", false),
     ("Browse/Search", false),
@@ -94,6 +94,8 @@ const METHODS: [(&str, bool); 38] = [
     ("Machine/Repair", false),
     ("Machine/Rollback", true),
     ("Machine/Shadow", true),
+    // It runs no code.
+    ("Module/Acknowledge", false),
     ("Module/Activate", true),
     ("Module/Call", false),
     ("Module/Configure", true),
@@ -102,9 +104,12 @@ const METHODS: [(&str, bool); 38] = [
     ("Module/Get", false),
     ("Module/List", false),
     ("Module/Logs", false),
+    ("Module/Preview", false),
     ("Module/Put", true),
     ("Module/Query", false),
     ("Module/Remove", true),
+    ("Module/Rollback", true),
+    ("Module/Rows", false),
     ("Module/Statistics", false),
     ("Tenants/Change", false),
     ("Tenants/List", false),
@@ -397,7 +402,7 @@ async fn public_client_listener_stops_uploads_on_every_listener() {
                 let console = String::from_utf8_lossy(&console);
                 let mut responses = vec![&*grpc];
                 // The console offers only what its pages call.
-                if name == "Module/Discard" {
+                if matches!(name, "Module/Discard" | "Module/Preview" | "Module/Rollback") {
                     assert!(console.contains("no such path"), "{console}");
                 } else {
                     responses.push(&console);

@@ -11,7 +11,7 @@ use prost::Message;
 use proto::instar::log as pb;
 use proto::instar::v1::FailurePolicy;
 
-use super::settings;
+use super::{settings, versions};
 use crate::command::{
     self, CommandContext, FAILED_PRECONDITION, Failed, INTERNAL, INVALID_ARGUMENT, NOT_FOUND,
     reject,
@@ -116,21 +116,7 @@ pub(crate) fn activate(
     let key: MachineDigest = command::digest_of(digest)?;
     check_prefixes(prefixes)?;
     let blob = command::whole(overlay, &key, true)?;
-    let readiness = host_table::readiness(overlay, &key)?;
-    for voter in &context.voters {
-        let refusal = match readiness.get(voter) {
-            None => "has not compiled this module yet: try again".to_owned(),
-            Some(ready) if !ready.refusal.is_empty() => {
-                format!("cannot run this module: {}", ready.refusal)
-            }
-            Some(ready) if ready.name != *name => {
-                return Err(name_mismatch(name, &ready.name).into());
-            }
-            Some(_) => continue,
-        };
-        let message = format!("member {voter:x} {refusal}");
-        return Err(reject(FAILED_PRECONDITION, message).into());
-    }
+    check_ready(overlay, name, &key, &context.voters)?;
     let slots = module_slots(overlay)?;
     if slots.iter().any(|slot| slot.removing && slot.name == *name) {
         let message = format!("the module {name:?} is being removed: put it again, and then this");
@@ -151,7 +137,7 @@ pub(crate) fn activate(
     } else {
         FailurePolicy::Unspecified
     };
-    let slot = pb::ModuleSlot {
+    let mut slot = pb::ModuleSlot {
         name: name.clone(),
         digest: digest.clone(),
         prefixes: prefixes.clone(),
@@ -163,14 +149,46 @@ pub(crate) fn activate(
             Some(slot) => slot.digest.clone(),
             None => Bytes::new(),
         },
+        missed_reactions: before.and_then(|it| it.missed_reactions.clone()),
         ..pb::ModuleSlot::default()
     };
+    if rules.records_versions && activate.is_rollback {
+        slot = versions::rolled_back(slot, before)?;
+    } else if rules.records_versions {
+        slot.rollback = before.and_then(|before| versions::rollback_after(activate, before));
+    }
     if !blob.prefixes.is_empty() {
         // From now on the slot holds the granted prefixes.
         let blob = pb::Blob { prefixes: Vec::new(), ..blob };
         host_table::write_blob(overlay, &key, &blob)?;
     }
+    versions::pass_over_others(overlay, &slot)?;
     Ok(write_slot(overlay, &slot)?)
+}
+
+/// Rejects a component unless every voter can run it under this name.
+fn check_ready(
+    tables: &impl Tables,
+    name: &str,
+    digest: &MachineDigest,
+    voters: &[u64],
+) -> Result<(), Failed> {
+    let readiness = host_table::readiness(tables, digest)?;
+    for voter in voters {
+        let refusal = match readiness.get(voter) {
+            None => "has not compiled this module yet: try again".to_owned(),
+            Some(ready) if !ready.refusal.is_empty() => {
+                format!("cannot run this module: {}", ready.refusal)
+            }
+            Some(ready) if ready.name != name => {
+                return Err(name_mismatch(name, &ready.name).into());
+            }
+            Some(_) => continue,
+        };
+        let message = format!("member {voter:x} {refusal}");
+        return Err(reject(FAILED_PRECONDITION, message).into());
+    }
+    Ok(())
 }
 
 /// Changes a module's settings. The caller must then run its `init`.
@@ -223,6 +241,7 @@ pub(crate) fn disable(disable: &pb::DisableModule, overlay: &mut Overlay) -> Res
     let Some(slot) = slots.into_iter().find(|slot| slot.name == disable.name) else {
         return Err(unknown(&disable.name).into());
     };
+    versions::pass_over_others(overlay, &slot)?;
     Ok(write_slot(overlay, &pb::ModuleSlot { enabled: false, ..slot })?)
 }
 

@@ -1,8 +1,9 @@
 //! The execution state of one entry that involves modules: their fuel and failures, and the entry's
 //! outcome.
 //!
-//! A module that fails changes nothing except its failure count.
+//! A module that fails changes nothing except its failure count and its missed reactions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,7 +22,7 @@ use super::active::{ActiveModule, ActiveModules};
 use super::commands::{self, after_failure, write_slot};
 use super::draft::{Checkpoint, Draft};
 use super::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
-use super::{tenant_rows, timers};
+use super::{missed, tenant_rows, timers, versions};
 use crate::auth_state;
 use crate::command::{Failed, INTERNAL, RESOURCE_EXHAUSTED, reject};
 use crate::failure::ApplyFailure;
@@ -145,6 +146,8 @@ pub(super) struct EntryContext<'a, 'b> {
     usage: Vec<Usage<'a>>,
     /// The first run in `usage` that counts against the modules' fuel.
     charged_from: usize,
+    /// Each module that has missed a reaction, and the revision of those changes.
+    missed: Vec<(&'a ActiveModule, u64)>,
 }
 
 /// An executed entry.
@@ -177,6 +180,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
             told_wall_time_ms: None,
             usage: Vec::new(),
             charged_from: 0,
+            missed: Vec::new(),
         })
     }
 
@@ -320,6 +324,9 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         if fault.is_out_of_fuel()
             && let Some(stop) = self.starvation(module, budget)
         {
+            module
+                .code
+                .log_error(self.index, "out of fuel, which earlier runs for the request had used");
             self.usage.push(Usage { module, fuel_used, end: End::Starved });
             return stop;
         }
@@ -327,7 +334,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         if !module.is_version_1() {
             fault = fault.with_budget_advice(name, "--fuel", module.settings.fuel);
         }
-        tracing::warn!(module = name, index = self.index, "module failed: {fault}");
+        module.code.log_failure(self.index, &fault);
         let rejection = commands::failed(name, &fault);
         self.usage.push(Usage { module, fuel_used, end: End::Failed(fault) });
         rejection.into()
@@ -350,6 +357,13 @@ impl<'a, 'b> EntryContext<'a, 'b> {
             return Some(reject(RESOURCE_EXHAUSTED, message).into());
         }
         None
+    }
+
+    /// Notes that the changes of a revision are applied without all of a module's reaction.
+    pub fn miss_reaction(&mut self, module: &'a ActiveModule, revision: u64) {
+        if self.rules().records_missed_reactions {
+            self.missed.push((module, revision));
+        }
     }
 
     /// Writes a module's private rows and timers.
@@ -413,7 +427,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
     }
 
     /// Counts a failure for each module that failed, even if it later succeeded, and resets the
-    /// count of the others that ran. Returns whether a slot changed.
+    /// count of the others that ran. Also records missed reactions. Returns whether a slot changed.
     fn write_failure_counts(&mut self) -> Result<bool, ApplyFailure> {
         let environment = self.environment();
         let mut has_changed = false;
@@ -424,14 +438,26 @@ impl<'a, 'b> EntryContext<'a, 'b> {
                 End::Failed(fault) => Some(fault),
                 End::Succeeded | End::Starved => None,
             });
-            let slot = match fault {
+            // Changes that were undone afterwards need no reaction.
+            let missed = self.missed.iter().filter(|(it, revision)| {
+                std::ptr::eq(*it, module) && *revision <= self.draft.revision
+            });
+            let missed = BTreeSet::from_iter(missed.map(|(_, revision)| *revision));
+            let mut slot = match fault {
                 Some(fault) => after_failure(&module.slot, fault.stored(environment)),
                 None if has_succeeded && module.slot.failures > 0 => {
                     pb::ModuleSlot { failures: 0, ..module.slot.clone() }
                 }
+                None if !missed.is_empty() => module.slot.clone(),
                 None => continue,
             };
+            missed::record(&mut slot, &missed, fault.map_or("", |it| it.stored(environment)));
+            if let Some(revision) = missed.last() {
+                let text = format!("missed its reaction to the changes of revision {revision}");
+                module.code.log_error(self.index, &text);
+            }
             if !slot.enabled {
+                versions::pass_over_others(self.draft.overlay()?, &slot)?;
                 tracing::error!(
                     module = slot.name,
                     failures = slot.failures,

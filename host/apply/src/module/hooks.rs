@@ -57,6 +57,10 @@ pub(super) fn apply_request(
         Ok(Changed::Nothing) => return Ok(body),
         Err(Stop::Rejected(rejection)) if entry.ends_leases => {
             log_missed_reaction(&rejection);
+            // The changes could not be read, so it is unknown which modules they concern.
+            for module in entry.modules.reacting() {
+                entry.miss_reaction(module, revision + 1);
+            }
             return Ok(body);
         }
         changed => changed?,

@@ -46,9 +46,15 @@ pub fn txn(written: &Written) -> Bytes {
     etcd(InternalRaftRequest { txn: Some(txn), ..Default::default() })
 }
 
-pub fn lease_grant(id: i64, ttl_s: u32) -> Bytes {
+pub fn lease_grant(id: i64, ttl_s: u32, holder: Option<kv::Identity>) -> Bytes {
     let lease_grant = Some(pb::LeaseGrantRequest { id, ttl: ttl_s.into() });
-    etcd(InternalRaftRequest { lease_grant, ..Default::default() })
+    let request = etcd(InternalRaftRequest { lease_grant, ..Default::default() });
+    with_fields(request, &kv::Asker { identity: holder, by_host: false }.encode_to_vec())
+}
+
+/// Appends encoded fields to a request.
+pub(super) fn with_fields(request: Bytes, fields: &[u8]) -> Bytes {
+    if fields.is_empty() { request } else { [&request, fields].concat().into() }
 }
 
 pub fn lease_revoke(id: i64) -> Bytes {

@@ -1,10 +1,10 @@
 //! Modules: their life cycle, their part in applying entries, and their queries.
 //!
 //! ```text
-//! batch > mounted > procedures > alarms, hooks > admit, react > changes > entry > draft
-//! batch, contents, validation > activation, query, waiters > active, former_mounts, permissions
-//!     > conventions, request_ids > timers > reader, commands, removal > kv_access, settings
-//!     > mounts, target, wait
+//! batch > mounted > procedures > alarms, hooks > admit, react > changes, leases > entry > draft
+//! batch, contents, preview, rows, validation > activation, query, waiters > active, former_mounts, permissions
+//!     > conventions, missed, request_ids > timers > reader, commands, removal > kv_access, settings
+//!     > mounts, target, versions, wait
 //! ```
 
 pub(crate) mod activation;
@@ -21,19 +21,24 @@ mod entry;
 pub(crate) mod former_mounts;
 mod hooks;
 pub(crate) mod kv_access;
+mod leases;
+pub(crate) mod missed;
 pub(crate) mod mounted;
 pub(crate) mod mounts;
 mod permissions;
+pub(crate) mod preview;
 mod procedures;
 pub(crate) mod query;
 mod react;
 pub(crate) mod reader;
 pub mod removal;
 pub(crate) mod request_ids;
+pub(crate) mod rows;
 pub(crate) mod settings;
 pub(crate) mod target;
 pub(crate) mod tenant_rows;
 pub mod timers;
 pub(crate) mod validation;
+mod versions;
 pub(crate) mod wait;
 pub(crate) mod waiters;

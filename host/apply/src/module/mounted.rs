@@ -22,6 +22,7 @@ use proto::instar::kv;
 use super::entry::{EntryContext, Stop};
 use super::hooks::apply_request;
 use super::kv_access::{self, Effects, KeyWrites};
+use super::leases::{self, Writer};
 use super::mounts::{Mount, Mounts};
 use super::procedures::{self, Invocation};
 use super::reader::{BeforePage, ReadMode};
@@ -64,8 +65,10 @@ pub(super) fn apply(entry: &mut EntryContext<'_, '_>, request: &Bytes) -> Result
 
     let taken = if branches.succeeded { &mut rest.success } else { &mut rest.failure };
     taken.extend(kv_access::operations_for(&made.keys));
+    let attached = leases::attach(entry, &made.keys, Writer::CallOrTimer)?;
+    let whole = kv_access::with_fields(from_host(rest), &attached);
     // Only `react` is left.
-    let body = apply_request(entry, &from_host(rest), &Effects::Nothing, None)?;
+    let body = apply_request(entry, &whole, &Effects::Nothing, None)?;
     let revision = entry.revision() as i64;
     for (module, lease) in made.revoked {
         procedures::apply_own(entry, module, &kv_access::lease_revoke(lease))?;
@@ -225,6 +228,7 @@ fn make_calls<'c>(
         alarms::check(entry, module, &written, 0)?;
         let tenant = alarms::check_tenant(entry, module, &written, identity)?;
         procedures::grant_leases(entry, &written)?;
+        leases::check_revoked(entry, &written.revoked)?;
         made.parts.push((Some(&mount.module), kv_access::txn(&written)));
         Arc::make_mut(&mut made.keys).append(&mut written.keys);
         made.revoked.extend(written.revoked.drain(..).map(|lease| (mount.module.as_str(), lease)));

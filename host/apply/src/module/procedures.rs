@@ -13,6 +13,7 @@ use super::commands::{module_slot, not_enabled};
 use super::entry::{EntryContext, Stop};
 use super::hooks::apply_request;
 use super::kv_access::{self, effects};
+use super::leases::{self, Writer};
 use super::reader::ReadMode;
 use super::request_ids::{self, Request};
 use super::target::Target;
@@ -147,7 +148,7 @@ pub(super) fn grant_leases(
     written: &Written,
 ) -> Result<(), Stop> {
     for (id, ttl_s) in &written.granted {
-        entry.run_machine(kv_access::lease_grant(*id, *ttl_s))?;
+        leases::grant(entry, *id, *ttl_s)?;
     }
     Ok(())
 }
@@ -162,6 +163,8 @@ fn apply_writes(
     alarms::check(entry, module, &written, freed_bytes)?;
     let tenant = alarms::check_tenant(entry, module, &written, caller)?;
     grant_leases(entry, &written)?;
+    leases::check_revoked(entry, &written.revoked)?;
+    let attached = leases::attach(entry, &written.keys, Writer::CallOrTimer)?;
     let txn = if written.keys.is_empty() { None } else { Some(kv_access::txn(&written)) };
     let revoked = std::mem::take(&mut written.revoked);
     // The module's own `react` sees its rows, except in version 1, where they are written last.
@@ -172,7 +175,7 @@ fn apply_writes(
     };
     entry.store_for(module, first, tenant.as_ref())?;
     match txn {
-        Some(txn) => apply_own(entry, module.name(), &txn)?,
+        Some(txn) => apply_own(entry, module.name(), &kv_access::with_fields(txn, &attached))?,
         None => entry.draft.host_step(Ok(Bytes::new()))?,
     }
     entry.store_for(module, last, tenant.as_ref())?;

@@ -84,9 +84,9 @@ pub fn query_module(
     let reply = match module.code.run(hook, access, moment, &mut fuel) {
         Ok(finished) => finished.reply?,
         Err(CallError::Fault(fault)) => {
-            return Err(
-                failed(name, &fault.with_budget_advice(name, "--query-fuel", budget)).into()
-            );
+            let fault = fault.with_budget_advice(name, "--query-fuel", budget);
+            module.code.log_failure(moment.index, &fault);
+            return Err(failed(name, &fault).into());
         }
         Err(local) => return Err(local.into()),
     };
@@ -179,7 +179,7 @@ pub(super) fn ask<T: DeserializeOwned + Default>(
 }
 
 /// Reads keys at `revision`, with no restriction.
-fn reader(
+pub(super) fn reader(
     view: &Arc<View>,
     registry: &ComponentRegistry,
     revision: u64,

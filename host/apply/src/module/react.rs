@@ -3,18 +3,21 @@
 //! To a module, each page of a large request looks like a request of its own: it has the full fuel,
 //! and reads see the earlier pages' changes and the module's reactions to them. All keys are
 //! nevertheless written in one revision. A module that fails on a page gets no further ones.
+//!
+//! If a request is applied without all of a module's reaction, the entry records that (`missed`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_runtime::{Fault, Hook, LocalFailure, Rejection, TouchedKey, Written};
+use instar_runtime::{Fault, Hook, KeyValue, LocalFailure, Rejection, TouchedKey, Written};
 
 use super::active::ActiveModule;
 use super::changes::{Changed, Changes, Page};
 use super::draft::Checkpoint;
 use super::entry::{EntryContext, Stop};
 use super::kv_access::{self, KeyWrites, Touched, touched};
+use super::leases::{self, Writer};
 use super::reader::{BeforePage, ReadMode};
 use crate::limits::{ENTRY_WRITE_BYTES, MODULE_REACTION_BYTES};
 
@@ -28,6 +31,8 @@ pub(super) struct Reactions<'a> {
     all: Vec<Reaction<'a>>,
     /// Whether their rows and timers are in the draft already, for later pages to read.
     are_stored: bool,
+    /// The revision of the changes.
+    revision: u64,
 }
 
 /// What one module has written for the pages so far.
@@ -41,6 +46,11 @@ struct Reaction<'a> {
     /// The part of `bytes` that is in `keys`.
     key_bytes: usize,
     has_failed: bool,
+}
+
+/// Whether a module's write leaves a key as the request does.
+fn is_same(write: Option<&(Bytes, i64)>, current: Option<&KeyValue>) -> bool {
+    write.map(|(value, lease)| (value, *lease)) == current.map(|it| (&it.value, it.lease))
 }
 
 /// The changes that a page is a part of.
@@ -63,13 +73,21 @@ impl<'a> Reactions<'a> {
         changed: Changed,
         revision: u64,
     ) -> Result<Self, Stop> {
-        let mut reactions = Reactions::default();
+        let mut reactions = Reactions { revision: revision + 1, ..Reactions::default() };
         match changed {
             Changed::Nothing => {}
             Changed::OnePage(page) => reactions.add_page(entry, &page, None, revision)?,
             Changed::Pages { changes, keys_per_page } => {
                 match reactions.add_pages(entry, &changes, keys_per_page, revision) {
-                    Err(Stop::Rejected(it)) if entry.ends_leases => log_missed_reaction(&it),
+                    Err(Stop::Rejected(it)) if entry.ends_leases => {
+                        log_missed_reaction(&it);
+                        let reacting = entry.modules.reacting();
+                        for module in
+                            reacting.filter(|it| changes.keys.keys().any(|key| it.covers(key)))
+                        {
+                            entry.miss_reaction(module, reactions.revision);
+                        }
+                    }
                     result => result?,
                 }
             }
@@ -137,16 +155,23 @@ impl<'a> Reactions<'a> {
                     written: own.keys.clone(),
                 }),
             };
-            let check = |written: &Written| self.check(own, page, written);
+            let may_repeat = entry.rules().allows_repeated_writes;
+            let check = |written: &Written| self.check(own, page, written, may_repeat);
             let result = entry.run_checked(module, Hook::React(&visible), revision, mode, check);
             // `react` cannot reject, but the machine can reject one of its reads.
             match result.and_then(|it| Ok(it.reply.map(|_| it.written)?)) {
-                Ok(written) => self.all[at].add(entry, written, whole.map(|it| &**it.changes))?,
-                Err(Stop::Rejected(rejection)) if entry.ends_leases => {
-                    log_missed_reaction(&rejection);
+                Ok(mut written) => {
+                    // The check has shown that these only repeat the request's writes.
+                    written.keys.retain(|key, _| !page.events.contains_key(key));
+                    self.all[at].add(entry, written, whole.map(|it| &**it.changes))?;
+                }
+                Err(Stop::Rejected(rejection)) if entry.ends_leases || module.is_optional() => {
+                    if entry.ends_leases {
+                        log_missed_reaction(&rejection);
+                    }
+                    entry.miss_reaction(module, self.revision);
                     self.all[at].has_failed = true;
                 }
-                Err(Stop::Rejected(_)) if module.is_optional() => self.all[at].has_failed = true,
                 Err(stop) => return Err(stop),
             }
         }
@@ -170,12 +195,19 @@ impl<'a> Reactions<'a> {
         self.all.len() - 1
     }
 
-    fn check(&self, own: &Reaction<'_>, page: &Page, written: &Written) -> Result<(), Fault> {
+    fn check(
+        &self,
+        own: &Reaction<'_>,
+        page: &Page,
+        written: &Written,
+        may_repeat: bool,
+    ) -> Result<(), Fault> {
         let others = || self.all.iter().filter(|it| !std::ptr::eq(it.module, own.module));
-        let is_taken = |key: &Bytes| {
-            page.events.contains_key(key) || others().any(|it| it.keys.contains_key(key))
+        let is_taken = |(key, write): (&Bytes, &Option<(Bytes, i64)>)| match page.events.get(key) {
+            Some(event) => !may_repeat || !is_same(write.as_ref(), event.current.as_ref()),
+            None => others().any(|it| it.keys.contains_key(key)),
         };
-        if written.keys.keys().any(is_taken) {
+        if written.keys.iter().any(is_taken) {
             return Err(Fault::new("it wrote a key that the entry itself writes"));
         }
         // Earlier environments have one page, and no such limit.
@@ -197,7 +229,7 @@ impl<'a> Reactions<'a> {
     /// Adds the writes to a request that began at `before`, and has given the response `body`.
     pub fn apply(
         self,
-        entry: &mut EntryContext<'_, '_>,
+        entry: &mut EntryContext<'a, '_>,
         request: &Bytes,
         before: Checkpoint,
         body: Bytes,
@@ -213,9 +245,9 @@ impl<'a> Reactions<'a> {
             return Ok(body);
         }
         let isolates_modules = entry.rules().isolates_reactions;
-        let mut attempt = |reactions: &[&Reaction<'_>]| {
+        let mut attempt = |reactions: &[&Reaction<'a>]| {
             entry.draft.roll_back(before)?;
-            match apply_with(entry, request, reactions) {
+            match apply_with(entry, request, reactions, self.revision) {
                 Err(Stop::RejectedByMachine(rejection)) if entry.ends_leases => {
                     log_missed_reaction(&rejection);
                     Ok(None)
@@ -235,8 +267,15 @@ impl<'a> Reactions<'a> {
                 }
             }
             if let Some(body) = attempt(&accepted)? {
+                let is_accepted = |one| accepted.iter().any(|it| std::ptr::eq(*it, one));
+                for reaction in self.all.iter().filter(|it| !is_accepted(*it)) {
+                    entry.miss_reaction(reaction.module, self.revision);
+                }
                 return Ok(body);
             }
+        }
+        for reaction in self.all.iter().filter(|it| it.needs_machine() || it.bytes > 0) {
+            entry.miss_reaction(reaction.module, self.revision);
         }
         entry.draft.roll_back(before)?;
         entry.run_machine(request.clone())
@@ -264,7 +303,7 @@ impl Reaction<'_> {
             // The module cannot know the keys of other pages, so writing one is not its fault.
             match changes.and_then(|changes| changes.get(&key)) {
                 None => drop(keys.insert(key, value)),
-                Some(None) if value.is_none() => {}
+                Some(current) if is_same(value.as_ref(), current.as_ref()) => {}
                 Some(_) => lost = Some(key),
             }
         }
@@ -287,7 +326,7 @@ impl Reaction<'_> {
         let mut rejected = BTreeSet::new();
         for (id, ttl_s) in &self.granted {
             let before = entry.draft.checkpoint()?;
-            match entry.run_machine(kv_access::lease_grant(*id, *ttl_s)) {
+            match leases::grant(entry, *id, *ttl_s) {
                 Err(Stop::RejectedByMachine(Rejection { message, .. }))
                     if entry.rules().isolates_reactions =>
                 {
@@ -296,29 +335,36 @@ impl Reaction<'_> {
                     self.module.code.log_error(entry.index, &text);
                     rejected.insert(*id);
                 }
-                result => drop(result?),
+                result => result?,
             }
         }
         Ok(rejected)
     }
 }
 
-/// Applies a request together with these reactions.
-fn apply_with(
-    entry: &mut EntryContext<'_, '_>,
+/// Applies a request, whose changes have `revision`, together with these reactions.
+fn apply_with<'a>(
+    entry: &mut EntryContext<'a, '_>,
     request: &Bytes,
-    reactions: &[&Reaction<'_>],
+    reactions: &[&Reaction<'a>],
+    revision: u64,
 ) -> Result<Bytes, Stop> {
     let mut added = Written::default();
+    let mut attached = Vec::new();
     for reaction in reactions {
         let rejected = reaction.grant_leases(entry)?;
+        if !rejected.is_empty() {
+            entry.miss_reaction(reaction.module, revision);
+        }
+        attached.extend(leases::attach(entry, &reaction.keys, Writer::Reaction(reaction.module))?);
         let kept = reaction
             .keys
             .iter()
             .filter(|(_, value)| value.as_ref().is_none_or(|(_, lease)| !rejected.contains(lease)));
         added.keys.extend(kept.map(|(key, value)| (key.clone(), value.clone())));
     }
-    let body = entry.run_machine(kv_access::with_also(request, &added))?;
+    let body = entry
+        .run_machine(kv_access::with_fields(kv_access::with_also(request, &added), &attached))?;
     if entry.ends_leases {
         log_dropped_puts(entry, &added)?;
     }

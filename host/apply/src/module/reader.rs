@@ -54,6 +54,17 @@ pub enum Origin {
     Timer(String),
 }
 
+impl Origin {
+    /// The client's user, if there is a client and it has one.
+    pub(super) fn identity(&self) -> Option<kv::Identity> {
+        match self {
+            Origin::Client(identity) => identity.clone(),
+            Origin::ClientOf(request) => super::kv_access::asker(request).identity,
+            Origin::LeaseExpiry | Origin::Timer(_) => None,
+        }
+    }
+}
+
 /// How keys are read and charged.
 #[derive(Clone)]
 pub enum ReadMode {
@@ -133,10 +144,18 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
         let ReadMode::Query { restriction: Some((identity, _)), .. } = &self.mode else {
             return self.ask_within(&internal_request(kind), limits);
         };
-        let mut request = kv::Request { kind: Some(kind) }.encode_to_vec();
-        request
-            .extend(kv::Asker { identity: Some(identity.clone()), by_host: false }.encode_to_vec());
-        self.ask_within(&request, limits)
+        self.ask_within(&request_of(identity, kind), limits)
+    }
+
+    /// Returns the machine's rejection if a user lacks a permission.
+    pub(super) fn check_right(&self, user: &kv::Identity, right: Right) -> Result<(), QueryError> {
+        let check = Kind::AuthCheck(kv::AuthCheck { right: Some(right) });
+        self.ask_within::<()>(&request_of(user, check), UNLIMITED).map(drop)
+    }
+
+    /// The lease of a key, or 0.
+    pub(super) fn lease_of(&self, key: &[u8]) -> Result<i64, QueryError> {
+        Ok(self.get(key)?.map_or(0, |it| it.lease))
     }
 
     /// A user's roles. A user that does not exist has none.
@@ -256,6 +275,11 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
     }
 }
 
+fn request_of(user: &kv::Identity, kind: Kind) -> Vec<u8> {
+    let asker = kv::Asker { identity: Some(user.clone()), by_host: false };
+    [kv::Request { kind: Some(kind) }.encode_to_vec(), asker.encode_to_vec()].concat()
+}
+
 fn bounds<'a>(read: Read<'a>) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
     let end = match read.end {
         None => Bound::Included(read.start),
@@ -348,8 +372,7 @@ impl<T: Tables + Send + Sync + 'static> StateReader for MachineReader<T> {
 
     fn caller(&mut self) -> Result<Actor, QueryError> {
         let identity = match &self.origin {
-            Origin::Client(identity) => identity.clone(),
-            Origin::ClientOf(request) => super::kv_access::asker(request).identity,
+            Origin::Client(_) | Origin::ClientOf(_) => self.origin.identity(),
             Origin::LeaseExpiry => return Ok(Actor::LeaseExpiry),
             Origin::Timer(module) => return Ok(Actor::Timer(module.clone())),
         };

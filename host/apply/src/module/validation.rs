@@ -41,6 +41,14 @@ struct Prefix {
     whole: bool,
 }
 
+/// The settings to check.
+pub enum NewSettings {
+    /// Changes to the stored ones.
+    Changed(Option<ModuleSettings>),
+    /// Those that a rollback puts in their place.
+    Restored(Option<ModuleSettings>),
+}
+
 /// Runs `init` on the changed settings, so that one that fails or never ends does not block every
 /// member, and checks the configuration against the grants. Blocks while the module runs.
 ///
@@ -50,10 +58,16 @@ pub fn check_module_settings(
     view: &Arc<View>,
     registry: &ComponentRegistry,
     module: &Module,
-    changes: Option<&ModuleSettings>,
+    new: &NewSettings,
     grants: &[Bytes],
 ) -> Result<Checked, QueryError> {
     let description = module.description();
+    let (stored, changes) = match new {
+        NewSettings::Changed(changes) => {
+            (module_slot(&**view, &description.name)?.and_then(|it| it.settings), changes.as_ref())
+        }
+        NewSettings::Restored(settings) => (settings.clone(), None),
+    };
     if description.interface == 1
         && let Some(changes) = changes
     {
@@ -65,7 +79,6 @@ pub fn check_module_settings(
         let message = "mounts need a finalised upgrade: run `instarctl upgrade finalise`";
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
-    let stored = module_slot(&**view, &description.name)?.and_then(|slot| slot.settings);
     let settings = Settings::of(settings::merge(stored, changes, environment)?.as_ref());
     let code = module.configure(&settings.config, settings.memory_bytes, environment)?;
 

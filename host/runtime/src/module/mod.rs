@@ -249,6 +249,11 @@ impl Configured {
         self.log(index, Level::Error, error);
     }
 
+    /// Adds a failure to the module's log. The module cannot log one that the host has found.
+    pub fn log_failure(&self, index: u64, fault: &Fault) {
+        self.log(index, Level::Warn, &format!("module failed: {fault}"));
+    }
+
     fn log(&self, index: u64, level: Level, text: &str) {
         let mut lines = Lines::default();
         lines.push(level, text);

@@ -9,7 +9,7 @@ import { bytes } from "../data.ts";
 import { Rejection } from "../errors.ts";
 import { Hooks } from "../hooks.ts";
 import { setHost } from "../host.ts";
-import { format } from "../log.ts";
+import { format, setSources, type Sources } from "../log.ts";
 import type { Event, Module, Moment, Operation } from "../module.ts";
 import {
   allocate,
@@ -31,7 +31,8 @@ import { imports } from "./imports.ts";
 const MESSAGE_BYTES = 4096;
 
 /** Loads the module, and returns the function that runs an export by its number in `glue.wat`. */
-export function start(load: () => Module<unknown>): (number: number) => void {
+export function start(load: () => Module<unknown>, sources: string): (number: number) => void {
+  setSources(() => JSON.parse(sources) as Sources);
   setHost(imports);
   let hooks: Hooks<unknown>;
   try {

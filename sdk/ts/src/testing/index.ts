@@ -25,6 +25,13 @@ const QUERY_PAGES = 10_000;
 /** The most timers and leases that are due in one `advance`, for the same reason. */
 const DUE_EVENTS = 100_000;
 
+/** Whether a module's write leaves a key in another state than its request does. */
+function differs(write: Write | undefined, current: KeyValue | undefined): boolean {
+  if (!write) return false;
+  if (!write.value || !current) return Boolean(write.value ?? current);
+  return id(write.value) !== id(current.value) || write.lease !== current.lease;
+}
+
 /**
  * A cluster with one module. A request that is rejected throws the `Rejection`, and one on which
  * the module fails throws the module's exception. Neither changes anything.
@@ -40,7 +47,7 @@ export class Host<Config> {
   /** All warnings that `admit` has returned. */
   readonly warnings: string[] = [];
 
-  readonly #hooks: Hooks<Config>;
+  #hooks: Hooks<Config> | Hooks<unknown>;
   readonly #grants: Grants;
   #config: Uint8Array = new Uint8Array();
   #state = new State();
@@ -61,6 +68,27 @@ export class Host<Config> {
   configure(config: Data): void {
     this.#init(bytes(config), this.logs);
     this.#config = copy(bytes(config));
+  }
+
+  /**
+   * Replaces the module with another version, and runs that version's `init` and `onActivate`. Keys,
+   * rows, leases and timers stay. If `init` throws, the version does not change.
+   */
+  deploy<Next>(module: Module<Next>, config: Data = this.#config): void {
+    const previous = this.#hooks;
+    this.#hooks = new Hooks(module as Module<unknown>);
+    try {
+      this.configure(config);
+    } catch (error) {
+      this.#hooks = previous;
+      throw error;
+    }
+    if (module.onActivate) this.activate();
+  }
+
+  /** Writes a private row, as an earlier version may have left it. No hook runs. */
+  setRow(key: Data, value: Data): void {
+    this.#state.rows.set({ key: copy(bytes(key)), value: copy(bytes(value)) });
   }
 
   call(procedure: string, argument: Data = ""): Uint8Array {
@@ -233,7 +261,7 @@ export class Host<Config> {
         this.#hooks.react(structuredClone(page), moment);
       };
       const { writes } = this.#run("react", state, caller, react, seen)[1];
-      if (page.some((it) => writes.get(it.key))) {
+      if (page.some((it) => differs(writes.get(it.key), it.current))) {
         throw new Error("react wrote a key that the request writes");
       }
       const kept = writes.all().filter((it) => !changed.has(id(it.key)));

@@ -54,7 +54,7 @@ pub async fn deploy_plans_asks_and_can_be_repeated(ctx: TestContext) -> Result<V
         &declined.stdout,
         &[
             "ok     data-migration      2 steps",
-            "Plan: replace kv 1.0.6 with kv 1.1.6",
+            "Plan: replace kv 1.0.7 with kv 1.1.7",
             "dry run covered the whole state; 99",
             "differences: none; the archive, only since ",
             ": 1213 entries and 0 reads compared",
@@ -64,7 +64,7 @@ pub async fn deploy_plans_asks_and_can_be_repeated(ctx: TestContext) -> Result<V
             "ok     archive-migration ",
             "recent requests ran during the migration",
             "\n  trial: ",
-            "rollback: to kv 1.0.6 until `machine finalise`, and never after it",
+            "rollback: to kv 1.0.7 until `machine finalise`, and never after it",
         ],
     )?;
     ensure!(!client.machines().await?.on_probation);
@@ -74,9 +74,9 @@ pub async fn deploy_plans_asks_and_can_be_repeated(ctx: TestContext) -> Result<V
         &ctl.succeeds(deploy).await?,
         &["differences: not checked", "Next: instarctl machine finalise"],
     )?;
-    ctl.doctor_says("state machine kv 1.1.6 is on probation").await?;
+    ctl.doctor_says("state machine kv 1.1.7 is on probation").await?;
     ensure!(has_metric(&cluster, "instar_machine_on_probation 1").await?);
-    contains(&ctl.succeeds(deploy).await?, &["kv 1.1.6 is active already"])?;
+    contains(&ctl.succeeds(deploy).await?, &["kv 1.1.7 is active already"])?;
     let back = ctl.succeeds("machine deploy --built-in --shadow=0 --yes").await?;
     contains(&back, &["rollback: this is one", "previous: none"])?;
     for _ in 0..2 {

@@ -17,7 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// These succeed whenever a quorum responds.
 const READS: &str = "get key;export key;lease list;lease timetolive 1;member list;top --once;\
     history key;machine list;machine get -o machine.wasm;module list;\
-    module get queue -o queue.wasm;module describe queue;module logs queue;upgrade status;tenant list";
+    module get queue -o queue.wasm;module describe queue;module logs queue;module rows queue;\
+    upgrade status;tenant list";
 /// These succeed, in this order, whenever the cluster takes writes.
 const WRITES: &str = "put a 1;txn;del a;import keys.jsonl;lease grant 60;lock name true;undo --prefix b \
     --to-rev 2 --yes;module call queue push/mail {\"body\":1};module query queue length/mail {};\
@@ -29,7 +30,8 @@ const WRITES: &str = "put a 1;txn;del a;import keys.jsonl;lease grant 60;lock na
     auth disable ROOT;user delete root";
 /// These concern every member, or lack what they would act on. They may fail, but must end.
 const ENDING: &str = "endpoint health;endpoint status;endpoint hashkv;defrag;doctor;module install queue;\
-    module put queue.wasm;module activate queue;machine put machine.wasm;machine deploy machine.wasm;\
+    module put queue.wasm;module activate queue;module rollback queue;module acknowledge queue;\
+    machine put machine.wasm;machine deploy machine.wasm;\
     machine prepare DIGEST;machine activate DIGEST;machine rollback;machine finalise;machine repair;\
     upgrade finalise;archive base;downgrade validate 3.6;downgrade enable 3.6;downgrade cancel;\
     lease revoke 1;lease keep-alive --once 1;snapshot save backup.db";

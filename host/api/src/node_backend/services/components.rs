@@ -7,7 +7,8 @@ use instar_node::scheduler::Slot;
 use instar_runtime::Telemetry;
 use proto::instar::kv;
 use proto::instar::v1::{
-    CallModuleRequest, CallModuleResponse, QueryModuleRequest, QueryModuleResponse,
+    CallModuleRequest, CallModuleResponse, PreviewReactionsRequest, PreviewReactionsResponse,
+    QueryModuleRequest, QueryModuleResponse,
 };
 
 use crate::admin::{Admin, upgrade};
@@ -60,6 +61,16 @@ impl ProcedureBackend for NodeBackend {
     ) -> Result<Option<Wait>, RequestError> {
         self.check_service()?;
         procedure::would_wait(&self.shared, &self.module_pool, slot, call, identity).await
+    }
+
+    async fn preview_reactions(
+        &self,
+        request: PreviewReactionsRequest,
+        identity: Option<kv::Identity>,
+        slot: Slot,
+    ) -> Result<PreviewReactionsResponse, RequestError> {
+        self.check_service()?;
+        procedure::preview(&self.shared, &self.module_pool, slot, request, identity).await
     }
 
     fn waiters(&self) -> &Waiters {

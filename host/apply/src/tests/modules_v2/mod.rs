@@ -4,6 +4,7 @@
 mod calls;
 mod environments;
 pub(super) mod fixture;
+mod holders;
 mod hooks;
 mod large_reads;
 mod leases;

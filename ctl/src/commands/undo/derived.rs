@@ -1,0 +1,72 @@
+//! Finds the keys that modules derive from those of an undo, by a preview of their reactions.
+//!
+//! The undo leaves those keys to the modules. Their old values could be wrong now: a count would be restored and
+//! then raised again, and an index would get entries for keys that are skipped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use instar_config::limits::MODULE_PREVIEW_CHANGES;
+use proto::instar::v1 as pb;
+use tonic::Code;
+
+use super::change::{Change, Changes};
+use crate::client::Client;
+use crate::commands::rpc;
+use crate::failure::{Cause, Failure};
+
+/// The modules that are granted keys of the undo, by name.
+#[derive(Default)]
+pub struct Derived(pub BTreeMap<String, Reaction>);
+
+#[derive(Default)]
+pub struct Reaction {
+    /// The keys that the module would write.
+    pub keys: BTreeSet<Bytes>,
+    /// Whether it may write others.
+    pub is_incomplete: bool,
+}
+
+/// Whether the server has an enabled module, and can preview its reactions.
+pub async fn has_modules(client: &Client) -> Result<bool, Failure> {
+    // etcd and earlier releases lack the method. In the oldest environments, only root may use modules.
+    let lacking = [Code::Unimplemented, Code::PermissionDenied];
+    match rpc!(client, Read, module.preview(pb::PreviewReactionsRequest::default())) {
+        Ok(response) => Ok(response.has_modules),
+        Err(failure) if failure.grpc_code.is_some_and(|it| lacking.contains(&it)) => Ok(false),
+        Err(failure) => Err(failure),
+    }
+}
+
+impl Derived {
+    /// Reads `changes` to their end.
+    pub async fn of(client: &Client, changes: &mut Changes) -> Result<Self, Failure> {
+        let mut derived = Self::default();
+        while let Some(batch) = changes.batch(MODULE_PREVIEW_CHANGES)? {
+            let change = |Change { key, value, lease, .. }| pb::preview_reactions_request::Change {
+                key,
+                value,
+                lease,
+            };
+            let request =
+                pb::PreviewReactionsRequest { changes: batch.into_iter().map(change).collect() };
+            let modules = match rpc!(client, Read, module.preview(request)) {
+                Ok(response) => response.modules,
+                // Writing it fails for the same reason, and reports the key.
+                Err(failure) if failure.cause == Cause::TooLarge => continue,
+                Err(failure) => return Err(failure),
+            };
+            for module in modules {
+                let reaction = derived.0.entry(module.name).or_default();
+                reaction.keys.extend(module.keys);
+                reaction.is_incomplete |= module.is_incomplete;
+            }
+        }
+        Ok(derived)
+    }
+
+    /// The module that derives a key.
+    pub fn module_of(&self, key: &Bytes) -> Option<&str> {
+        self.0.iter().find(|(_, it)| it.keys.contains(key)).map(|(name, _)| name.as_str())
+    }
+}
