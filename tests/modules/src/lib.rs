@@ -28,6 +28,8 @@ components! {
     HOSTILE_V2 = "hostile-module",
     /// Runs scripts that use every import: see `probe/src/lib.rs`. Its name is `probe`.
     PROBE = "probe-module",
+    /// Derives keys and uses leases: see `directory/src/lib.rs`. Its name is `directory`.
+    DIRECTORY = "directory-module",
     /// Admits everything. Its name is `empty-admit`.
     EMPTY_ADMIT = "empty-admit",
     /// Ignores every change. Its name is `empty-react`.

@@ -59,6 +59,7 @@ mod old_clients;
 mod otel_tracing;
 mod overload;
 mod own_machine;
+mod pairs;
 mod peer_urls;
 mod progress;
 mod raw;
@@ -386,6 +387,7 @@ fn main() -> ExitCode {
         module_settings::CASES,
         networks::CASES,
         old_clients::CASES,
+        pairs::CASES,
         progress::CASES,
         recovery::CASES,
         releases::CASES,
