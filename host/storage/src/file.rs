@@ -11,10 +11,9 @@ use instar_env::file::SimulatedFile;
 use instar_env::simulator;
 use redb::StorageBackend;
 use redb::backends::{FileBackend, InMemoryBackend};
-use rustix::fs::{Advice, OFlags};
+use rustix::fs::{Advice, IFlags, OFlags, fstatfs, ioctl_getflags, ioctl_setflags};
 
 use crate::StorageError;
-use crate::budget::avoid_copy_on_write;
 use crate::private::FILE_MODE;
 
 /// Opens or creates a file as a redb backend. Tests substitute a simulated disk.
@@ -27,12 +26,22 @@ pub fn files() -> FileOpener {
             return Ok(Box::new(Simulated(simulator.open(path)?)));
         }
         let file = open(path)?;
-        if let Err(error) = avoid_copy_on_write(&file, path) {
+        if let Err(error) = avoid_copy_on_write(&file) {
             tracing::warn!(%error, path = %path.display(), "cannot disable copy-on-write, so overwriting needs free space");
         }
         let backend = FileBackend::new(file).map_err(io::Error::other)?;
         Ok(Box::new(backend) as Box<dyn StorageBackend>)
     })
+}
+
+/// Makes Btrfs overwrite a new file in place. Otherwise each write needs new space, also one to a free page.
+/// The log and the state have checksums of their own. Btrfs allows this only while a file is empty.
+fn avoid_copy_on_write(file: &File) -> io::Result<()> {
+    const BTRFS: u32 = 0x9123_683e;
+    if file.metadata()?.len() == 0 && fstatfs(file)?.f_type as u32 == BTRFS {
+        ioctl_setflags(file, ioctl_getflags(file)? | IFlags::NOCOW)?;
+    }
+    Ok(())
 }
 
 /// Opens a file with `O_NOATIME`. On most mounts the first read after a write would otherwise

@@ -136,9 +136,8 @@ fn volumes(pod: &Value, container: &Value) -> Result<Paths, String> {
 mod tests {
     use super::*;
 
-    fn of(text: &str) -> Result<EtcdFlags, String> {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, text).unwrap();
+    fn of(file: &tempfile::NamedTempFile, text: &str) -> Result<EtcdFlags, String> {
+        std::fs::write(file, text).unwrap();
         parse(&file.path().to_string_lossy(), text)
     }
 
@@ -165,7 +164,8 @@ mod tests {
             &format!("kind: Service\n---\n{plain}"),
             &mounted("mountPath: /x, subPath: etcd", "/x"),
         ] {
-            let config = of(text).unwrap().config().unwrap().unwrap();
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let config = of(&file, text).unwrap().config().unwrap().unwrap();
             assert_eq!((&*config.name, &*config.data_dir), ("a", "/host/etcd".as_ref()), "{text}");
         }
     }
@@ -188,7 +188,8 @@ mod tests {
                 "only the kubelet",
             ),
         ] {
-            let error = of(text).err().unwrap_or_default();
+            let error =
+                of(&tempfile::NamedTempFile::new().unwrap(), text).err().unwrap_or_default();
             assert!(error.contains(cause), "{text}: {error}");
         }
     }

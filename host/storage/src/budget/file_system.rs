@@ -18,9 +18,8 @@ use crate::private::FILE_MODE;
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 pub(super) const PAGE_BYTES: u64 = 4096;
-/// The types of file systems in `statfs`. The first is also that of ext2 and ext3.
+/// The type of ext4 in `statfs`, and also of ext2 and ext3.
 const EXT4: u32 = 0xef53;
-const BTRFS: u32 = 0x9123_683e;
 /// ext4 keeps 2 % of its blocks, and at most this many, even from root.
 const EXT4_INTERNAL_BLOCKS: u64 = 4096;
 
@@ -39,7 +38,7 @@ pub(super) fn space(path: &Path) -> io::Result<Option<Space>> {
     }
     let (mut free, mut for_root) = (disk.f_bavail, 0);
     // On other file systems, not even root can use the difference between the two counts.
-    if disk.f_bfree > disk.f_bavail && is_on(EXT4, path)? {
+    if disk.f_bfree > disk.f_bavail && statfs(path)?.f_type as u32 == EXT4 {
         if rustix::process::geteuid().is_root() {
             let internal = EXT4_INTERNAL_BLOCKS.min(disk.f_blocks / 40);
             free = free.max(disk.f_bfree.saturating_sub(internal));
@@ -50,23 +49,6 @@ pub(super) fn space(path: &Path) -> io::Result<Option<Space>> {
     let [total_bytes, free_bytes, root_bytes] =
         [disk.f_blocks, free, for_root].map(|blocks| blocks.saturating_mul(disk.f_frsize));
     Ok(Some(Space { total_bytes, free_bytes, root_bytes }))
-}
-
-fn is_on(file_system: u32, path: &Path) -> io::Result<bool> {
-    Ok(statfs(path)?.f_type as u32 == file_system)
-}
-
-/// Makes Btrfs overwrite a new file in place. Otherwise each write needs new space, also one to a free page.
-/// The log and the state have checksums of their own. Btrfs allows this only while a file is empty.
-pub(crate) fn avoid_copy_on_write(file: &File, path: &Path) -> io::Result<()> {
-    if file.metadata()?.len() == 0 && is_on(BTRFS, path)? {
-        #[cfg(target_os = "linux")]
-        rustix::fs::ioctl_setflags(
-            file,
-            rustix::fs::ioctl_getflags(file)? | rustix::fs::IFlags::NOCOW,
-        )?;
-    }
-    Ok(())
 }
 
 pub(super) fn is_full(error: &io::Error) -> bool {

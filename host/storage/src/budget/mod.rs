@@ -28,7 +28,7 @@ use std::{fs, io};
 use parking_lot::Mutex;
 
 pub use self::file_system::free_bytes;
-pub(crate) use self::file_system::{avoid_copy_on_write, occupied_bytes};
+pub(crate) use self::file_system::occupied_bytes;
 pub use self::files::{DataFile, Purpose, ScratchFile};
 pub(crate) use self::pins::{Pin, Pins};
 pub(crate) use self::reserve::{RESERVE, delete_reserve};

@@ -33,7 +33,7 @@ const ENDING: &str = "endpoint health;endpoint status;endpoint hashkv;defrag;doc
     module put queue.wasm;module activate queue;module rollback queue;module acknowledge queue;\
     machine put machine.wasm;machine deploy machine.wasm;\
     machine prepare DIGEST;machine activate DIGEST;machine rollback;machine finalise;machine repair;\
-    upgrade finalise;archive base;downgrade validate 3.6;downgrade enable 3.6;downgrade cancel;\
+    upgrade finalise;promote;archive base;downgrade validate 3.6;downgrade enable 3.6;downgrade cancel;\
     lease revoke 1;lease keep-alive --once 1;snapshot save backup.db";
 /// The cases in `states` make these changes themselves. `alarm disarm` would end the state `Corrupt`.
 const CHECKED_BY_CALLER: &str = "member add;member remove;member update;member promote;move-leader;\
