@@ -50,7 +50,7 @@ use tempfile::TempPath;
 use self::fence::Fence;
 use self::keeper::{Keeper, Role};
 use self::leases::LeaseMirror;
-use self::records::{CHECK_VALIDITY, Records};
+use self::records::{CHECK_VALIDITY, Records, Rest};
 use self::renewal::Renewer;
 use self::replay::Replayer;
 use self::retry::{poll, retried};
@@ -141,7 +141,15 @@ pub async fn promote(mut invocation: Invocation) -> Result<(), Failure> {
     let settings = new_cluster(&Settings::read(&mut invocation)?, &destination);
     let timeout = invocation.duration("command-timeout");
     let new = Client::connect(&settings, Some(timeout)).await?;
-    Records::read(&new).await?.promote(&new).await?;
+    let records = Records::read(&new).await?;
+    // A standby lacks the record too if its source was lost while a revision was copied.
+    if records.rest() == Rest::Unrecorded && records.check_not_promoted().is_ok() {
+        eprintln!(
+            "warning: {destination} has no record of being a copy. If it is the old cluster, promote the new \
+             one too: `migrate` goes on writing there"
+        );
+    }
+    records.promote(&new).await?;
     // A `migrate` that still runs has stopped writing by then.
     tokio::time::sleep(CHECK_VALIDITY).await;
     new.restart_timeout(timeout);

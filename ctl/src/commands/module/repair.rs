@@ -24,6 +24,9 @@ pub async fn rollback(mut invocation: Invocation) -> Result<(), Failure> {
         let current = module_label(&modules, &name, &module.digest);
         let previous = module_label(&modules, &name, &target.digest);
         eprintln!("Plan: replace {current} with {previous}, and restore its grants and settings.");
+        if !module.enabled {
+            eprintln!("warning: {name} is disabled, and a rollback enables it");
+        }
         if target.has_migrated {
             eprintln!(
                 "warning: the current version has run its migration, and a rollback does not restore the \
