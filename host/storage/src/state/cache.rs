@@ -34,6 +34,11 @@ impl State {
         if !is_due || self.failure().is_some() || !self.is_only_at_checkpoint()? {
             return Ok(None);
         }
+        self.reopen(wanted).map(|()| Some(wanted))
+    }
+
+    /// Call it only if `is_only_at_checkpoint`.
+    pub(super) fn reopen(&mut self, wanted: usize) -> Result<(), StorageError> {
         self.between_batches(|state| {
             let database = Arc::new(reopen(&state.path, &state.database, wanted)?);
             let earlier = std::mem::replace(&mut state.database, database);
@@ -41,8 +46,7 @@ impl State {
             state.cache_bytes = wanted;
             state.read_file()?;
             retire(earlier, usage, Some(state.stored.clone()))
-        })?;
-        Ok(Some(wanted))
+        })
     }
 
     /// Whether the last transaction is a checkpoint, and no view reads an earlier one.

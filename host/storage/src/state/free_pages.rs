@@ -6,6 +6,8 @@
 //!
 //! Invariants:
 //! - The search runs only at a checkpoint that is on disk, while no view reads an earlier one (see `cache`).
+//! - The state opens its file again first. Right after a checkpoint, redb takes further pages for its own tables,
+//!   which an instance that opens the file would find free.
 //! - It takes at most `1 / PAUSE_FACTOR` of the time.
 
 use std::collections::BTreeMap;
@@ -81,6 +83,7 @@ impl State {
             thread::sleep(DISK_POLL_INTERVAL);
         }
         let started = Instant::now();
+        self.reopen(self.cache_bytes)?;
         self.unless_failed(|state| {
             let file = state.database.pages();
             state

@@ -88,6 +88,7 @@ impl Trial {
         self.state.persist().unwrap();
         self.state.persist().unwrap();
         self.state.search().unwrap();
+        self.state.budget().measure();
         let file_bytes = occupied_bytes(&self.directory.path().join(STATE)).unwrap();
         (self.state.budget().in_use_bytes(DataFile::State), file_bytes)
     }
