@@ -1,4 +1,4 @@
-//! Lets the page cache grow with the file.
+//! Lets the page cache grow with the file. `free_pages` opens the file again in the same way.
 //!
 //! redb fixes the size of its cache when it opens a file. So the state opens the same file again, as it
 //! would after a crash, while old views go on reading through the earlier instance of redb.

@@ -20,7 +20,7 @@ fn calls(procedure: &str, lease: &str) -> [String; 2] {
 pub async fn leases_through_calls(world: &mut World) -> Result<()> {
     let World { app, stranger, root, .. } = &*world;
     let own = grant(app).await?;
-    // Whoever makes the module attach a key, the lease stays with the user who granted it.
+    // The lease stays with the user who granted it, even if another user's call attaches a key.
     root.succeeds(&calls("reserve", &own)[0]).await?;
     let handed_over = grant(root).await?;
     app.succeeds(&calls("reserve", &handed_over)[1]).await?;
