@@ -16,7 +16,7 @@ const LINKS: [(&str, &str); 3] =
 const CLIENTS: [&str; 3] = ["instarctl", "etcdctl", "etcdutl"];
 const SHELLS: [&str; 4] = ["bash", "zsh", "fish", "powershell"];
 /// Copied unchanged.
-const DOCUMENTS: [&str; 3] = ["LICENSE", "docs", "compose"];
+const DOCUMENTS: [&str; 4] = ["CHANGELOG.md", "LICENSE", "docs", "compose"];
 /// The archive has its own README, because it has no sources to build.
 const README: &str = include_str!("archive.md");
 /// The first stage of the Dockerfile that needs no sources, and the old and new prefix of its

@@ -1,6 +1,7 @@
-//! Makes the release notes from `docs/upgrading.md`.
+//! Makes the release notes: this version's section of `CHANGELOG.md`, and the upgrade steps from
+//! `docs/upgrading.md`.
 //!
-//! Invariant: they have no relative link, which would lead nowhere on a release's page.
+//! Invariant: the notes have no relative link, which would lead nowhere on a release's page.
 
 use std::fs;
 
@@ -8,6 +9,8 @@ use crate::dist::{self, VERSION};
 use crate::setup::{self, at};
 
 pub const FILE: &str = "RELEASE-NOTES.md";
+const CHANGELOG: &str = "CHANGELOG.md";
+const UPGRADING: &str = "docs/upgrading.md";
 
 pub fn write() -> Result<(), String> {
     let read = |name: &str| {
@@ -16,7 +19,8 @@ pub fn write() -> Result<(), String> {
     };
     let releases = read("tests/releases/list.txt")?;
     let previous = previous(&releases, VERSION).ok_or("list.txt has no earlier release")?;
-    dist::write(&dist::directory().join(FILE), &notes(&read("docs/upgrading.md")?, previous)?)
+    let notes = notes(&read(CHANGELOG)?, &read(UPGRADING)?, previous)?;
+    dist::write(&dist::directory().join(FILE), &notes)
 }
 
 fn previous<'l>(list: &'l str, version: &str) -> Option<&'l str> {
@@ -24,23 +28,28 @@ fn previous<'l>(list: &'l str, version: &str) -> Option<&'l str> {
     releases.filter_map(|line| line.split([' ', ',']).nth(2)).rfind(|it| *it != version)
 }
 
-fn notes(page: &str, previous: &str) -> Result<String, String> {
-    let changes = section(page, &format!("### From {previous} or earlier"))?;
-    let steps = section(page, "## Upgrading the binary")?;
+fn notes(changelog: &str, upgrading: &str, previous: &str) -> Result<String, String> {
+    let changes = section(CHANGELOG, changelog, &format!("## {VERSION}"))?;
+    let checks = section(UPGRADING, upgrading, &format!("### From {previous} or earlier"))?;
+    let steps = section(UPGRADING, upgrading, "## Upgrading the binary")?;
     Ok(without_relative_links(&format!(
         "# Instar {VERSION}\n\n\
-         These notes are from `docs/upgrading.md` in the archive. That page links to the details,\n\
-         and has further notes for releases before {previous}.\n\n\
-         ## Changes since {previous}\n\n{changes}\n\n## Upgrading the binary\n\n{steps}\n"
+         These notes are from `{CHANGELOG}` and `{UPGRADING}` in the archive. Those pages link\n\
+         to the details, and also cover upgrades from releases before {previous}.\n\n\
+         ## Changes since {previous}\n\n{changes}\n\n\
+         ## Before you upgrade\n\n{checks}\n\n## Upgrading the binary\n\n{steps}\n"
     )))
 }
 
-/// The text up to the next heading of level 2 or 3.
-fn section(page: &str, heading: &str) -> Result<String, String> {
-    let lines = page.lines().skip_while(|line| *line != heading).skip(1);
-    let lines = lines.take_while(|line| !line.starts_with("## ") && !line.starts_with("### "));
-    match Vec::from_iter(lines).join("\n").trim() {
-        "" => Err(format!("docs/upgrading.md needs a section {heading:?}")),
+/// The text under a heading, with its subsections. The heading may end with a remark in
+/// parentheses, as in `## 0.7.0 (in development)`.
+fn section(file: &str, page: &str, heading: &str) -> Result<String, String> {
+    let is_start = |line: &str| line.split(" (").next() == Some(heading);
+    let is_end =
+        |line: &str| line.starts_with("## ") || line.split(' ').next() == heading.split(' ').next();
+    let lines = page.lines().skip_while(|line| !is_start(line)).skip(1);
+    match Vec::from_iter(lines.take_while(|line| !is_end(line))).join("\n").trim() {
+        "" => Err(format!("{file} needs a section {heading:?}")),
         text => Ok(text.to_owned()),
     }
 }
@@ -67,12 +76,18 @@ mod tests {
 
     #[test]
     fn notes_have_the_newest_changes_and_the_steps() {
-        let page = "## Upgrading the binary\nStop [a\nmember](#a).\n## Releases\n\
-            ### From 2 or earlier\n[::1] [is](b) [new](https://c).\n### From 1 or earlier\nOld.";
-        let text = notes(page, "2").unwrap();
-        assert!(text.contains("[::1] is [new](https://c).") && !text.contains("Old"), "{text}");
+        let changelog = format!(
+            "## {VERSION} (in development)\n### New\n[::1] [is](b) [new](https://c).\n\
+             ### Fixed\nA fault.\n## 2\nOld."
+        );
+        let upgrading = "## Upgrading the binary\nStop [a\nmember](#a).\n## Releases\n\
+            ### From 2 or earlier\nA check.\n### From 1 or earlier\nOld.";
+        let text = notes(&changelog, upgrading, "2").unwrap();
+        assert!(text.contains("[::1] is [new](https://c).\n### Fixed\nA fault."), "{text}");
+        assert!(text.contains("A check.") && !text.contains("Old"), "{text}");
         assert!(text.ends_with("Stop a\nmember.\n"), "{text}");
-        assert!(notes(page, "3").unwrap_err().contains("From 3 or earlier"));
+        assert!(notes(&changelog, upgrading, "3").unwrap_err().contains("From 3 or earlier"));
+        assert!(notes("## 2\nOld.", upgrading, "2").unwrap_err().contains(CHANGELOG));
     }
 
     #[test]
