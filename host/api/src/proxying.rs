@@ -4,6 +4,7 @@ pub use crate::connection::secure;
 pub use crate::http::cors::{check_host, check_origin};
 pub use crate::http::gateway::unavailable as gateway_unavailable;
 pub use crate::http::response::{HttpResponse, JSON, TEXT, error, reply};
+pub use crate::http::routes::is_grpc;
 pub use crate::identity::{FROM_GATEWAY, token};
 pub use crate::limits::HTTP1_HEADERS;
 pub use crate::net::http2::Inspected;

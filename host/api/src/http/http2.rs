@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
-use http::header::CONTENT_TYPE;
 use http::{Request, Response};
 use http_body::Body;
 use http_body_util::BodyExt;
@@ -17,16 +16,15 @@ use super::body::RequestBody;
 use super::client::Client;
 use super::response::HttpResponse;
 use super::router;
+use super::routes::is_grpc;
 use crate::backend::Backend;
 use crate::grpc::call::{self, Disconnected};
 use crate::net::listener::Protocols;
 
 /// Whether a request on this connection is plain HTTP and not gRPC.
 pub(crate) fn is_plain_http<C>(client: &Client<C>, request: &Request<RecvStream>) -> bool {
-    let content_type =
-        request.headers().get(CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
     match client.protocols {
-        Protocols::Everything => !content_type.starts_with(b"application/grpc"),
+        Protocols::Everything => !is_grpc(request),
         Protocols::GrpcOnly => false,
         Protocols::HttpOnly | Protocols::MetricsOnly => true,
     }

@@ -2,6 +2,9 @@
 //!
 //! Invariant: the router serves a request only as a [`Route`], after that route's [`Guard`].
 
+use http::Request;
+use http::header::CONTENT_TYPE;
+
 use crate::grpc::method::Method;
 use crate::net::listener::Protocols;
 
@@ -51,6 +54,16 @@ pub(crate) const PATHS: [(&str, Route); 13] = [
     ("/livez*", Route::Checks),
     ("/readyz*", Route::Checks),
 ];
+
+/// Whether a request is a gRPC call. As in etcd, a path of the JSON gateway is not one, whatever the
+/// content type says.
+pub fn is_grpc<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    let path = request.uri().path();
+    content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+        && !path.starts_with("/v3/")
+        && !path.starts_with("/v3beta/")
+}
 
 impl Route {
     /// The route of a path on a listener, and the rest of the path after the route's prefix.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use http::header::{CONTENT_TYPE, UPGRADE};
+use http::header::UPGRADE;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, StreamBody};
@@ -18,7 +18,7 @@ use hyper_util::server::conn::auto;
 use instar_api::Protocols;
 use instar_api::proxying::{
     self, Detached, HTTP1_HEADERS, HttpResponse, Inspected, JSON, Port, TEXT, check_host,
-    check_origin, error, gateway_unavailable, reply, report_http1, secure,
+    check_origin, error, gateway_unavailable, is_grpc, reply, report_http1, secure,
 };
 use instar_config::{HttpConfig, logging};
 use instar_etcd::majority::{NO_UPSTREAM, VOTERS_HEADER};
@@ -118,8 +118,7 @@ impl Client {
     async fn respond(&self, request: Request<Incoming>) -> HttpResponse {
         let http = &self.proxy.http;
         let headers = request.headers();
-        let is_grpc =
-            headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(GRPC.as_bytes()));
+        let is_grpc = is_grpc(&request);
         let is_for_metrics = self.protocols == Protocols::MetricsOnly;
         let rejection = if self.is_secure || is_grpc || is_for_metrics {
             None
