@@ -50,6 +50,8 @@ causes! {
         "only a voter that serves can lead: see `member list` and `endpoint status --cluster`";
     Unhealthy ["etcdserver: unhealthy cluster"] =>
         "too few voters would be left that respond and store entries: run `doctor`, and repair or remove the faulty member first";
+    /// From the standard module `quota`.
+    OverQuota ["quota: *, but the limit is *"];
     TooManyOperations ["etcdserver: too many operations in txn request"];
     TooLarge ["etcdserver: request is too large", "grpc: *larger than max*",
         "trying to send message larger than max*", "Error, *coded message length too large: *"];

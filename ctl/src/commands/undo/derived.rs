@@ -23,6 +23,8 @@ pub struct Derived(pub BTreeMap<String, Reaction>);
 pub struct Reaction {
     /// The keys that the module would write.
     pub keys: BTreeSet<Bytes>,
+    /// The prefixes under which all keys are the module's.
+    prefixes: BTreeSet<Bytes>,
     /// Whether it may write others.
     pub is_incomplete: bool,
 }
@@ -59,6 +61,7 @@ impl Derived {
             for module in modules {
                 let reaction = derived.0.entry(module.name).or_default();
                 reaction.keys.extend(module.keys);
+                reaction.prefixes.extend(module.prefixes);
                 reaction.is_incomplete |= module.is_incomplete;
             }
         }
@@ -67,6 +70,9 @@ impl Derived {
 
     /// The module that derives a key.
     pub fn module_of(&self, key: &Bytes) -> Option<&str> {
-        self.0.iter().find(|(_, it)| it.keys.contains(key)).map(|(name, _)| name.as_str())
+        let derives = |it: &Reaction| {
+            it.keys.contains(key) || it.prefixes.iter().any(|prefix| key.starts_with(prefix))
+        };
+        self.0.iter().find(|(_, it)| derives(it)).map(|(name, _)| name.as_str())
     }
 }

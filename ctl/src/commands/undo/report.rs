@@ -67,6 +67,10 @@ impl Report {
         }
     }
 
+    pub fn has_deletes(&self) -> bool {
+        self.counts.delete > 0
+    }
+
     fn changes(&self) -> u64 {
         self.counts.restore + self.counts.revert + self.counts.delete
     }
@@ -132,7 +136,7 @@ impl Report {
                     keys(reaction.keys.len() as u64),
                     printable(key)
                 ),
-                None => "is granted some of these keys, and sees ordinary writes".to_owned(),
+                None => "is granted some of these keys, and may reject the writes".to_owned(),
             };
             line(format!(
                 "The module {name} {effect}. Its private rows and timers are not restored."
@@ -199,6 +203,10 @@ impl Report {
 
     pub fn start_writing(&mut self) {
         self.bar = bar(self.changes(), "{pos}/{len} keys {wide_bar} {eta}");
+    }
+
+    pub fn postponed(&self, reason: &str) {
+        self.bar.suspend(|| eprintln!("Deleting keys first, because a put was refused: {reason}"));
     }
 
     pub fn wrote(&mut self, count: usize) {

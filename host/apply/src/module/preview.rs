@@ -21,11 +21,12 @@ use proto::instar::v1::{PreviewReactionsRequest, PreviewReactionsResponse};
 
 use super::active::ActiveModule;
 use super::commands::module_slots;
-use super::query::{load, reader};
+use super::query::{ask, load, reader};
 use super::reader::MachineReader;
+use super::validation::{PREFIXES_QUERY, Prefix};
 use crate::auth_state;
 use crate::command::{INVALID_ARGUMENT, PERMISSION_DENIED, reject};
-use crate::limits::MODULE_EVENT_BYTES;
+use crate::limits::{MODULE_EVENT_BYTES, MODULE_HOST_QUERY_FUEL};
 
 struct Preview<'a> {
     view: &'a Arc<View>,
@@ -115,7 +116,22 @@ impl Preview<'_> {
                 Err(error) => return Err(error),
             }
         }
+        found.prefixes = self.own_prefixes(module)?;
+        found.prefixes.retain(|prefix| {
+            found.keys.iter().any(|key| key.starts_with(prefix))
+                && changes.iter().any(|it| !it.key.starts_with(prefix))
+        });
         Ok(found)
+    }
+
+    /// The prefixes of which the module needs every key. A journal, for example, never writes a key twice,
+    /// so the keys that it would write now do not show which ones it has written before.
+    fn own_prefixes(&self, module: &ActiveModule) -> Result<Vec<Bytes>, QueryError> {
+        let (view, registry, fuel) = (self.view, self.registry, MODULE_HOST_QUERY_FUEL);
+        let declared: Vec<Prefix> =
+            ask(view, registry, &module.code, &module.prefixes, PREFIXES_QUERY, 0, fuel)?
+                .unwrap_or_default();
+        Ok(declared.into_iter().filter(|it| it.whole).map(|it| it.prefix.into()).collect())
     }
 
     fn event(&self, Change { key, value, lease }: &Change) -> Result<TouchedKey, QueryError> {

@@ -19,7 +19,7 @@ use crate::limits::MODULE_DEFAULT_FUEL;
 
 /// The query in which a module lists the prefixes of its configuration. `init` cannot check them:
 /// it does not know the grants, and is not run again when they change.
-const PREFIXES_QUERY: &str = "instar.prefixes";
+pub(super) const PREFIXES_QUERY: &str = "instar.prefixes";
 
 /// The query in which a module lists its procedures and says whether it has an activation hook.
 const DESCRIBE_QUERY: &str = "instar.describe";
@@ -32,13 +32,13 @@ pub struct Checked {
 }
 
 #[derive(Deserialize)]
-struct Prefix {
+pub(super) struct Prefix {
     /// Its place in the configuration.
     setting: String,
-    prefix: String,
+    pub prefix: String,
     /// Whether the module needs all keys under it. Otherwise some are enough.
     #[serde(default)]
-    whole: bool,
+    pub whole: bool,
 }
 
 /// The settings to check.
