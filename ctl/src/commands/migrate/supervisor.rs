@@ -204,8 +204,8 @@ impl Migration<'_> {
     async fn finish(&self, at: i64, promotion: Promotion) -> Result<Finished, Failure> {
         let pause = in_milliseconds(self.replayer.since_last_write());
         line(format!(
-            "Both clusters are at revision {at} with the same HashKV. The last write was {pause} \
-             ago."
+            "Both clusters are at revision {at} with the same HashKV. No write has arrived for \
+             {pause}."
         ))?;
         let users_differ = matches!(self.users, Users::FromSnapshot)
             && retried(async || have_changed(self.old, self.new).await).await?;

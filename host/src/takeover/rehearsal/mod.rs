@@ -94,6 +94,13 @@ fn prepare(job: &Job) -> Result<Option<Comparison>, Reply> {
         // The rows have passed their checks.
         _ => Reply::Failed(format!("in --scratch-dir: {error}")),
     })?;
+    let used_bytes = converted.state.view().size().in_use_bytes();
+    if let Some(quota_bytes) = config.quota_bytes().filter(|quota| *quota <= used_bytes) {
+        return Err(Reply::Failed(format!(
+            "the data has {used_bytes} bytes, and --quota-backend-bytes is {quota_bytes}, so the first \
+             put after the take-over would raise NOSPACE; raise the quota, or compact"
+        )));
+    }
     fs::remove_file(job.scratch.join("db")).map_err(comparison::failed)?;
     Ok(Some(Comparison::new(converted, tail, replay.minimum_ttl_s)))
 }

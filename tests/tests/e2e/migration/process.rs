@@ -73,7 +73,7 @@ impl Migration {
     /// Makes the last step, once the clients have stopped.
     pub async fn finish(mut self) -> Result<()> {
         self.interrupt()?;
-        self.expect_line("The last write was").await?;
+        self.expect_line("No write has arrived for").await?;
         self.expect_line("Switch the clients over ").await?;
         let ended = self.child.wait_with_output().await?;
         ensure!(ended.status.success(), "{ended:?}");
