@@ -2,12 +2,14 @@
 //! of a revision, or a point between two of its changes.
 //!
 //! At the newest revision this scans `current`. At an earlier revision it merges both index tables:
-//! a key's entry comes from `current` if that is old enough, and otherwise from `history`.
+//! a key's entry comes from `current` if that is old enough, and otherwise from `history`. If that
+//! passes over much history and little has changed since the revision, it continues without `history`'s cursor.
 //!
 //! A count starts from the nearest revision at which the host knows it, and undoes the changes in
 //! between. Its result is the same whatever the host knows; only its cost differs.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use crate::mvcc::counters;
@@ -29,6 +31,10 @@ const SMALL_PAGE_ROWS: u32 = 16;
 /// `CHANGE_BYTES_PER_KEY` of its size.
 const CHANGE_COST: u64 = 4;
 const CHANGE_BYTES_PER_KEY: u64 = 256;
+/// After this many rows of `history`, and then after each multiple by the factor, a listing tries to read the
+/// later changes instead. Each attempt may cost half as much as the rows so far.
+const HISTORY_ROWS_BEFORE_ATTEMPT: u64 = 128;
+const ATTEMPT_FACTOR: u64 = 4;
 
 /// A callback that receives a user key and its entry, and decides whether to continue.
 pub type VisitEntry<'v> = dyn FnMut(&[u8], Entry) -> ControlFlow<()> + 'v;
@@ -95,26 +101,42 @@ fn undo_changes<T: Tables>(
     if revisions == 0 && at.is_end() {
         return Some(later.rows);
     }
-    if revisions.saturating_mul(CHANGE_COST) > later.rows {
+    let mut difference = 0;
+    let revisions = (at, later.revision as i64);
+    visit_changes(tables, (start, end), revisions, later.rows, &mut |kv, is_deletion| {
+        difference += i64::from(is_deletion) - i64::from(kv.version == 1);
+    })?;
+    Some(later.rows.saturating_add_signed(difference))
+}
+
+/// Visits the changes of the keys from `start` to `end`, after `at` and up to the revision `last`. Gives up with
+/// `None` if that costs more than visiting `budget` keys in the index.
+fn visit_changes<T: Tables>(
+    tables: &T,
+    (start, end): (&[u8], &[u8]),
+    (at, last): (Revision, i64),
+    budget: u64,
+    visit: &mut dyn FnMut(&KeyValue<'_>, bool),
+) -> Option<()> {
+    if (last.saturating_sub(at.main).max(0) as u64).saturating_mul(CHANGE_COST) > budget {
         return None;
     }
     // A revision can have any number of rows, of any size, so the cost is known only as they come.
-    let (mut cost, mut difference) = (0, 0);
-    let page_rows = (later.rows / CHANGE_COST + 1).min(PAGE_ROWS.into()) as u32;
-    let (from, to) = (at.key(), Revision::end_of(later.revision as i64).key());
+    let mut cost = 0;
+    let page_rows = (budget / CHANGE_COST + 1).min(PAGE_ROWS.into()) as u32;
+    let (from, to) = (at.key(), Revision::end_of(last).key());
     let flow = scan_all(tables, KEY, &from, &to, page_rows, &mut |row_key, row| {
         cost += CHANGE_COST + row.len() as u64 / CHANGE_BYTES_PER_KEY;
-        if cost > later.rows {
+        if cost > budget {
             return ControlFlow::Break(());
         }
         let kv = KeyValue::expect(row);
         if kv.key >= start && (end.is_empty() || kv.key < end) {
-            let is_deletion = row_key.len() == TOMBSTONE_KEY_LENGTH;
-            difference += i64::from(is_deletion) - i64::from(kv.version == 1);
+            visit(&kv, row_key.len() == TOMBSTONE_KEY_LENGTH);
         }
         ControlFlow::Continue(())
     });
-    flow.is_continue().then(|| later.rows.saturating_add_signed(difference))
+    flow.is_continue().then_some(())
 }
 
 /// Visits, in order, the keys of a span that are live at `at`. `wanted` estimates how many
@@ -138,7 +160,7 @@ pub fn visit<T: Tables>(
                 visit(key, Entry::parse(row))
             })
         }
-        Some(end) => visit_past(tables, span.key, end, at, page_rows, visit),
+        Some(end) => visit_past(tables, view, (span.key, end), at, page_rows, visit),
     }
 }
 
@@ -146,8 +168,8 @@ pub fn visit<T: Tables>(
 /// index tables.
 fn visit_past<T: Tables>(
     tables: &T,
-    start: &[u8],
-    end: &[u8],
+    view: &State,
+    (start, end): (&[u8], &[u8]),
     at: Revision,
     page_rows: u32,
     visit: &mut VisitEntry<'_>,
@@ -156,8 +178,24 @@ fn visit_past<T: Tables>(
     let history_end = if end.is_empty() { Vec::new() } else { escaped(end) };
     let mut current = Cursor::new(tables, CURRENT, start.to_vec(), end.to_vec(), page_rows);
     let mut history = Cursor::new(tables, HISTORY, escaped(start), history_end, SMALL_PAGE_ROWS);
-    let mut current_escaped = Vec::new();
+    let (mut current_escaped, mut past_escaped) = (Vec::new(), Vec::new());
+    let mut next_attempt = HISTORY_ROWS_BEFORE_ATTEMPT;
     loop {
+        if history.passed_rows >= next_attempt
+            && let Some((row_key, row)) = history.row()
+        {
+            next_attempt = history.passed_rows * ATTEMPT_FACTOR;
+            let rest = user_key(HistoryRow::expect(row_key, row).escaped_key);
+            let mut deleted = BTreeSet::new();
+            let mut add = |kv: &KeyValue<'_>, is_deletion: bool| {
+                deleted.extend(is_deletion.then(|| kv.key.to_vec()));
+            };
+            // A transaction's own changes have the next revision.
+            let (revisions, budget) = ((at, view.revision + 1), history.passed_rows / 2);
+            if visit_changes(tables, (&rest, end), revisions, budget, &mut add).is_some() {
+                return visit_with_deleted(current, deleted, at, visit);
+            }
+        }
         let order = match (current.row(), history.row()) {
             (None, None) => return ControlFlow::Continue(()),
             (Some(_), None) => Ordering::Less,
@@ -168,21 +206,52 @@ fn visit_past<T: Tables>(
                 current_escaped.as_slice().cmp(HistoryRow::expect(past, value).escaped_key)
             }
         };
-        let past = if order.is_ge() { history.take_key(at) } else { None };
+        let past = if order.is_ge() { history.take_key(at, &mut past_escaped) } else { None };
         if order.is_le() {
             if let Some((key, row)) = current.row() {
                 let newest = Some(Entry::parse(row)).filter(|e| e.is_before(at));
-                if let Some(entry) = newest.or(past.map(|(_, entry)| entry)) {
+                if let Some(entry) = newest.or(past) {
                     visit(key, entry)?;
                 }
             }
             current.advance();
-        } else if let Some((escaped_key, entry)) = past {
-            match unescape(&escaped_key) {
-                Some(key) => visit(&key, entry)?,
-                None => corrupt("invalid key escaping in the history table"),
-            }
+        } else if let Some(entry) = past {
+            visit(&user_key(&past_escaped), entry)?;
         }
+    }
+}
+
+fn user_key(escaped_key: &[u8]) -> Vec<u8> {
+    unescape(escaped_key).unwrap_or_else(|| corrupt("invalid key escaping in the history table"))
+}
+
+/// Continues `visit_past`. A key that was live at `at` is either still in `current`, or among those that were
+/// `deleted` since. Only the keys that have changed need a search in `history`.
+fn visit_with_deleted<T: Tables>(
+    mut current: Cursor<'_, T>,
+    mut deleted: BTreeSet<Vec<u8>>,
+    at: Revision,
+    visit: &mut VisitEntry<'_>,
+) -> ControlFlow<()> {
+    let tables = current.tables;
+    let past = |key: &[u8]| history_entry(tables, &escaped(key), at);
+    loop {
+        let row = current.row();
+        let is_next = |gone: &Vec<u8>| row.is_none_or(|(key, _)| **gone < *key);
+        if deleted.first().is_some_and(is_next)
+            && let Some(key) = deleted.pop_first()
+        {
+            past(&key).map_or(ControlFlow::Continue(()), |entry| visit(&key, entry))?;
+            continue;
+        }
+        let Some((key, row)) = row else { return ControlFlow::Continue(()) };
+        // The key may have been created again.
+        deleted.remove(key);
+        let newest = Some(Entry::parse(row)).filter(|entry| entry.is_before(at));
+        if let Some(entry) = newest.or_else(|| past(key)) {
+            visit(key, entry)?;
+        }
+        current.advance();
     }
 }
 
@@ -202,6 +271,7 @@ struct Cursor<'t, T> {
     /// The index of the current row. `begin` is its offset in `bytes`.
     position: usize,
     begin: usize,
+    passed_rows: u64,
 }
 
 impl<'t, T: Tables> Cursor<'t, T> {
@@ -217,6 +287,7 @@ impl<'t, T: Tables> Cursor<'t, T> {
             bounds: Vec::new(),
             position: 0,
             begin: 0,
+            passed_rows: 0,
         };
         cursor.fetch();
         cursor.page_rows = SMALL_PAGE_ROWS;
@@ -250,20 +321,21 @@ impl<'t, T: Tables> Cursor<'t, T> {
         if let Some((_, end)) = self.bounds.get(self.position) {
             self.begin = *end;
             self.position += 1;
+            self.passed_rows += 1;
         }
         if self.position == self.bounds.len() {
             self.fetch();
         }
     }
 
-    /// For a cursor over `history`: advances past all rows of the current key, and returns the key
-    /// and its entry at `at`, if it was live then.
-    fn take_key(&mut self, at: Revision) -> Option<(Vec<u8>, Entry)> {
+    /// For a cursor over `history`: advances past all rows of the current key, and returns the key's
+    /// entry at `at`, if it was live then. Stores the escaped key in `prefix`.
+    fn take_key(&mut self, at: Revision, prefix: &mut Vec<u8>) -> Option<Entry> {
         let (key, value) = self.row()?;
-        let prefix = HistoryRow::expect(key, value).escaped_key.to_vec();
+        HistoryRow::expect(key, value).escaped_key.clone_into(prefix);
         let (mut entry, mut rows) = (None, 0);
         while let Some(past) = self.row().map(|(key, value)| HistoryRow::expect(key, value))
-            && past.escaped_key == prefix
+            && past.escaped_key == *prefix
         {
             let is_old_enough = past.revision < at;
             if is_old_enough {
@@ -274,7 +346,7 @@ impl<'t, T: Tables> Cursor<'t, T> {
             if needs_page && rows >= SMALL_PAGE_ROWS {
                 // Seek, so that a hot key does not cost a scan of all its revisions.
                 if is_old_enough {
-                    entry = history_entry(self.tables, &prefix, at);
+                    entry = history_entry(self.tables, prefix, at);
                 }
                 let after = Revision { main: i64::MAX, sub: i64::MAX };
                 self.next = Some(history_key(prefix.clone(), after));
@@ -282,6 +354,6 @@ impl<'t, T: Tables> Cursor<'t, T> {
             }
             self.advance();
         }
-        entry.map(|entry| (prefix, entry))
+        entry
     }
 }

@@ -182,3 +182,39 @@ fn past_range_does_not_read_the_whole_history_of_hot_keys() {
         assert!(reads < 25 * KEYS as u64, "{reads} rows in round {round}");
     }
 }
+
+/// Kubernetes names the revision of a list's first page in each later one.
+#[test]
+fn recent_range_does_not_read_the_history_of_deleted_keys() {
+    const KEYS: usize = 6_000;
+    let seed = rand::random();
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut store = Store::default();
+    (0..KEYS).for_each(|number| store.put(&key(number), "old"));
+    store.delete_range(&key(0), &key(KEYS));
+    let mut live = BTreeMap::new();
+    let mut states = Vec::new();
+    for round in 0..40 {
+        // Few names, so that keys are also updated, and created again after their deletion.
+        let name = key(random.random_range(0..12) * KEYS / 12);
+        if live.contains_key(&name) && random.random() {
+            store.delete_range(&name, "");
+            live.remove(&name);
+        } else {
+            store.put(&name, &round.to_string());
+            live.insert(name, round.to_string());
+        }
+        states.push((end_batch(&mut store), live.clone()));
+    }
+    for (revision, expected) in states {
+        for limit in [0, 3] {
+            let (response, reads) = get(&store, RangeRequest { limit, ..all_at(revision) });
+            let found = response.kvs.iter().map(|kv| (&kv.key[..], &kv.value[..]));
+            let wanted = expected.iter().map(|(key, value)| (key.as_bytes(), value.as_bytes()));
+            let wanted = wanted.take(if limit == 0 { usize::MAX } else { limit as usize });
+            assert!(found.eq(wanted), "seed {seed}, revision {revision}: {response:?}");
+            assert_eq!(response.count, expected.len() as i64, "seed {seed}");
+            assert!(reads < KEYS as u64 / 3, "seed {seed}: {reads} rows at revision {revision}");
+        }
+    }
+}
