@@ -35,7 +35,7 @@ pub struct Options {
     /// pods-random, sizes, start, delay]
     #[arg(long, value_name = "A,B", value_delimiter = ',', value_parser = workload_filter)]
     workloads: Vec<String>,
-    /// Cluster sizes [default: per workload, see docs/benchmark.md]
+    /// Cluster sizes [default: per workload, see docs/contributing/benchmark.md]
     #[arg(long, value_name = "1,3", value_delimiter = ',', value_parser = up_to::<usize>(7))]
     members: Option<Vec<usize>>,
     /// Measure one server only; floor is a minimal server
@@ -89,7 +89,7 @@ pub struct Options {
     /// Parent of the data directories; must be on a disk [default: the target directory]
     #[arg(long, value_name = "PATH")]
     pub data_dir: Option<PathBuf>,
-    /// Print the host and the versions above the tables, for docs/benchmark.md
+    /// Print the host and the versions above the tables, for docs/contributing/benchmark.md
     #[arg(long, overrides_with = "json")]
     pub markdown: bool,
     /// Print all results as JSON

@@ -1,4 +1,4 @@
-# Alerting rules for Prometheus. docs/troubleshooting.md lists them, and alerts.test.yaml tests them.
+# Alerting rules for Prometheus. docs/monitoring.md lists them, and alerts.test.yaml tests them.
 groups:
   - name: instar-outages
     rules:

@@ -1,4 +1,4 @@
-//! Measures the CPU time per unit of fuel of every import. `docs/benchmark.md` has the command.
+//! Measures the CPU time per unit of fuel of every import. `docs/contributing/benchmark.md` has the command.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The benchmark that the prices in `engine/prices.rs` come from. `docs/benchmark.md` has the command.
+//! The benchmark that the prices in `engine/prices.rs` come from. `docs/contributing/benchmark.md` has the command.
 //!
 //! Times include the few instructions that pass a result on. Each is the minimum of several runs that
 //! are shorter than a time slice, so other processes hardly affect it.
