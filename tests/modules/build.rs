@@ -3,11 +3,12 @@
 use instar_build::component;
 
 /// Each package and its directory.
-const MODULES: [(&str, &str); 10] = [
+const MODULES: [(&str, &str); 11] = [
     ("fenced-queue", "examples/fenced-queue"),
     ("prefix-quota", "examples/prefix-quota"),
     ("rate-limit", "examples/rate-limit"),
     ("secondary-index", "examples/secondary-index"),
+    ("shards", "examples/shards"),
     ("directory-module", "tests/modules/directory"),
     ("empty-admit", "tests/modules/empty-admit"),
     ("empty-react", "tests/modules/empty-react"),

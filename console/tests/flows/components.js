@@ -155,6 +155,31 @@ export async function moduleIsInstalledConfiguredAndRemoved(tab, cluster) {
 }
 
 /** @type {Flow} */
+export async function liveQueryShowsEachResult(tab, cluster) {
+  await tab.visit("modules");
+  await install(tab, "counter", { Grants: "/live/" });
+  await run(tab, "watch", "get", '{"key":"/live/hits"}');
+  await tab.sees("A live query needs a mount");
+  await tab.follow("Settings");
+  await tab.main.getByLabel("Mount").fill("/rpc/counter/");
+  await tab.press("Save");
+  await tab.sees("The settings are saved");
+  await run(tab, "watch", "get", '{"key":"/live/hits"}');
+  await tab.sees("Live, at revision", tab.card("Result"));
+  await cluster.put("/live/hits", "4711");
+  await tab.sees("4711", tab.card("Result"));
+  await tab.checkAccessible();
+  await cluster.put("/live/hits", "no number");
+  await tab.sees("The live query has ended");
+  await tab.follow("Overview");
+  for (const action of ["Disable", "Remove"]) {
+    await tab.press(action);
+    await tab.confirm(action);
+  }
+  await tab.sees("No modules yet");
+}
+
+/** @type {Flow} */
 export async function ownModuleIsUploaded(tab, cluster) {
   await tab.visit("modules");
   await upload(tab, path.join(import.meta.dirname, "../../../examples/json-shape/json-shape.wasm"));

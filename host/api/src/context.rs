@@ -20,6 +20,7 @@ use super::grpc::message_budget::MessageBudget;
 use super::grpc::otel::Spans;
 use super::grpc::wire::{Frame, ResponseHeader};
 use super::settings::Settings;
+use super::shared_queries::SharedQueries;
 use crate::limits;
 
 /// Asks a thread for its part of the load.
@@ -67,6 +68,7 @@ pub(crate) struct Service<C> {
     /// Shared by the whole server.
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) clients: Arc<Clients>,
+    pub(crate) live_queries: Arc<SharedQueries>,
     pub(crate) console: Arc<Console>,
     /// The index of this thread.
     pub(crate) thread: usize,

@@ -85,6 +85,11 @@ impl<'a> Caller<'a> {
         Caller { backlog: None, ..self }
     }
 
+    /// For work of a stream that is counted separately from the stream's requests.
+    pub(crate) fn with_account(self, account: &'a Account) -> Self {
+        Caller { account, ..self }
+    }
+
     pub(crate) fn address(&self) -> Address {
         self.connection.address
     }

@@ -34,6 +34,7 @@ pub mod proxying;
 mod router;
 mod services;
 mod settings;
+mod shared_queries;
 #[cfg(test)]
 mod tests;
 mod users;

@@ -174,3 +174,20 @@ pub const WATCH_PREVIOUS_DIVISOR: usize = 4;
 /// How long a member that sends its clients away delays a new HTTP/2 connection. gRPC tries the next
 /// address after 250 ms, and Kubernetes' probes time out after a second.
 pub const SEND_AWAY_DELAY: Duration = Duration::from_millis(500);
+
+// Limits of live queries.
+
+/// Watchers of live queries on a member. A stream may have half of those that other streams leave free.
+pub const LIVE_QUERIES: usize = 100_000;
+/// A live query counts once more for each multiple of this size in its key, result and read set. All
+/// live queries together therefore keep at most about 400 MiB of such data.
+pub const LIVE_QUERY_BYTES: usize = 4 << 10;
+/// Evaluations that one stream has in the scheduler at a time, so that its client's other reads do not
+/// queue behind thousands of them.
+pub const LIVE_QUERY_EVALUATIONS: usize = MODULE_QUERIES;
+/// How long creating a watcher waits for the first evaluation. A later failure cancels the watcher.
+pub const LIVE_QUERY_CREATION: Duration = Duration::from_secs(1);
+/// The pause after this member could not run an evaluation.
+pub const LIVE_QUERY_RETRY: Duration = Duration::from_millis(200);
+/// How often a live query that reads the wall clock runs again.
+pub const LIVE_QUERY_CLOCK_INTERVAL: Duration = Duration::from_secs(1);

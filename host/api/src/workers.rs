@@ -37,6 +37,7 @@ use super::net::socket::Detached;
 use super::node_backend::NodeBackend;
 use super::services::{cluster_status, load};
 use super::settings::Settings;
+use super::shared_queries::SharedQueries;
 use crate::limits;
 
 /// A running server. Dropping it stops it without a grace period.
@@ -109,6 +110,7 @@ pub(crate) fn serve_with<C: Backend>(
     let tokens = Arc::new(Tokens::new(&settings.auth)?);
     let connections = ConnectionLimit::of_process().limit;
     let clients = Arc::new(Clients::new(connections, settings.grpc.names_tenants));
+    let live_queries = Arc::new(SharedQueries::default());
     let console = start_console(&listeners, &settings);
     let export = settings.grpc.tracing.as_ref().map(Export::start).transpose()?;
     let (to_threads, load_requests): (_, Vec<_>) =
@@ -137,6 +139,7 @@ pub(crate) fn serve_with<C: Backend>(
             spans: server.export.as_ref().map(Export::spans),
             tokens: tokens.clone(),
             clients: clients.clone(),
+            live_queries: live_queries.clone(),
             console: console.clone(),
             thread: number,
             acceptor: acceptor.clone(),
@@ -299,7 +302,10 @@ async fn serve_connections<C: Backend>(
     tokio::spawn(panics::lasting(cluster_status::serve_peers(service.clone())));
     if service.thread == 0 {
         let own = service.clone();
-        tokio::spawn(panics::lasting(async move { own.clients.supervise(&*own.backend).await }));
+        tokio::spawn(panics::lasting(async move {
+            // An idle live query must also notice that its user's permissions have changed.
+            own.clients.supervise(&*own.backend, || own.backend.waiters().wake_all()).await;
+        }));
     }
     tokio::spawn(memory::release_regularly());
     // Every connection holds a sender, so the channel closes when the last one ends.

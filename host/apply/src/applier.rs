@@ -22,7 +22,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
 use instar_env::{Bug, RarePath};
 use instar_metrics::metrics;
 use instar_raft::clock::ReplicatedClock;
@@ -52,7 +51,7 @@ use super::machine::upload_views::UploadViews;
 use super::machine::{auto_rollback, environment};
 use super::module::active::ActiveModules;
 use super::module::mounts::Mounts;
-use super::module::waiters::Waiters;
+use super::module::waiters::{Changes, Waiters};
 use super::observer::Observer;
 use super::revision_times::RevisionTimes;
 use super::stall::{LogReplay, Stall};
@@ -280,7 +279,7 @@ impl Applier {
         let applied_index = applied_state.applied_index();
         let events = self.outputs.feed.collect(&overlay, keys, &outcomes);
         let writes = overlay.into_writes();
-        let rows = if has_modules { Waiters::rows_of(&writes) } else { Vec::new() };
+        let rows = Waiters::rows_of(&writes);
         if has_modules {
             self.outputs.shadows.skip(commands.len())
         } else {
@@ -295,11 +294,12 @@ impl Applier {
             applied_index,
             "results are published only after they are in the latest view"
         );
-        // A client can change a module's failure count, and must not wake every call with that.
-        let is_reconfigured = modules.is_some() && !has_modules;
+        let is_reconfigured =
+            switch.is_some() || modules.as_ref().is_some_and(|new| self.differs(new, has_modules));
         self.activate(switch, modules)?;
 
-        self.wake_calls(is_reconfigured, &view, &rows, &outcomes);
+        let changes = Changes { rows: &rows, events: events.as_deref(), outcomes: &outcomes };
+        self.wake_waiters(is_reconfigured, &view, &changes);
         operation_metrics::applied(&commands, &outcomes, keys);
         self.change_log.applied(&commands, &outcomes);
         self.outputs.feed.publish(revision, events);
@@ -330,11 +330,18 @@ impl Applier {
         self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
     }
 
-    /// Wakes the module calls that wait for a committed batch. `rows` are those of the host table.
-    fn wake_calls(&self, all: bool, view: &View, rows: &[Bytes], outcomes: &[Outcome]) {
+    /// Whether a batch has changed the modules in a way that concerns every call and query. If modules
+    /// ran in the batch, only disabling one counts: a client can change a module's failure count, and
+    /// must not wake every call with that.
+    fn differs(&self, modules: &ActiveModules, has_modules: bool) -> bool {
+        !has_modules || modules.len() != self.active.modules.len()
+    }
+
+    /// Wakes the module calls and live queries that depend on a committed batch.
+    fn wake_waiters(&self, all: bool, view: &View, changes: &Changes<'_>) {
         if all {
             self.outputs.waiters.reset();
-        } else if let Err(error) = self.outputs.waiters.applied(view, rows, outcomes) {
+        } else if let Err(error) = self.outputs.waiters.applied(view, changes) {
             self.raft.status.exit.storage_failed(&error);
         }
     }

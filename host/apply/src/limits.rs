@@ -47,8 +47,14 @@ pub const MODULE_HOST_QUERY_FUEL: u64 = 200_000_000;
 pub const MODULE_GAUGES: usize = 100;
 /// The name of such a gauge, and separately its item.
 pub const MODULE_GAUGE_NAME_BYTES: usize = 256;
-/// A prefix that a call waits for is cut to this length.
+/// A prefix that a call waits for, or a key in a live query's read set, is cut to this length.
 pub const MODULE_WAIT_PREFIX_BYTES: usize = 256;
+/// The key ranges in a live query's read set, and separately its ranges of private rows. Beyond this,
+/// neighbouring ranges are merged, so the query runs more often than it must.
+pub const LIVE_QUERY_RANGES: usize = 128;
+/// The matches between one batch's changes and the waiting calls and live queries. Beyond this, waking
+/// all of them is cheaper than searching on.
+pub const MODULE_WAKE_MATCHES: usize = 100_000;
 /// The different calls of which a member remembers that they have waited. One that it has forgotten
 /// costs a log entry.
 pub const MODULE_WAITING_KINDS: usize = 65_536;

@@ -87,6 +87,8 @@ pub struct Watches {
     pub events: IntCounter,
     /// Events queued in the outboxes of streams.
     pub pending_events: IntGauge,
+    pub live_queries: IntGauge,
+    pub live_query_evaluations: IntCounter,
 }
 
 impl Watches {
@@ -106,6 +108,11 @@ impl Watches {
             pending_events: to.gauge(
                 "etcd_debugging_mvcc_pending_events_total",
                 "Total number of pending events to be sent.",
+            ),
+            live_queries: to.gauge("instar_live_queries", "Watchers of modules' queries."),
+            live_query_evaluations: to.counter(
+                "instar_live_query_evaluations_total",
+                "Runs of watched queries. The watchers of one query share a run after a change.",
             ),
         }
     }

@@ -70,5 +70,5 @@ pub use state::{
     Writes, snapshot,
 };
 pub use tables::{
-    Checksum, ChecksumRequest, PastCount, TableId, TableKind, TableSpec, Tables, VisitValue,
+    Checksum, ChecksumRequest, PastCount, TableId, TableKind, TableSpec, Tables, Visit, VisitValue,
 };

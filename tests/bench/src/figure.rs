@@ -15,6 +15,7 @@ pub const STANDARD: [&str; 9] = [RATE, MEAN, P50, P99, CPU, PEAK, RSS, ANON, GEN
 pub const PUTS_KEPT: &str = "puts kept";
 pub const QUIET_PAUSE: &str = "p99 ms without a switch";
 pub const FILTER: &str = "ms per filter";
+pub const EVALUATIONS: &str = "evaluations per change";
 
 pub const RESTORE: &str = "snapshot restore, ms";
 pub const SAVE: &str = "snapshot save, ms";

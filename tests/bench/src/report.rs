@@ -94,7 +94,7 @@ impl Comparison {
     }
 
     /// The figures that any run has.
-    fn figures(&self) -> Vec<&'static str> {
+    pub fn figures(&self) -> Vec<&'static str> {
         let samples = self.subjects.iter().flat_map(|subject| &subject.samples);
         let mut figures = Vec::new();
         for &(name, _) in samples.flat_map(|sample| &sample.figures) {

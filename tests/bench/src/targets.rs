@@ -21,7 +21,11 @@ enum Bound {
     NoFailures,
 }
 
+/// In place of a figure's name: each figure of the workload.
+const EVERY_FIGURE: &str = "*";
+
 /// A bound on a figure. It applies to every cluster size.
+#[derive(Clone, Copy)]
 struct Target {
     /// A workload, or a kind of workloads.
     workload: &'static str,
@@ -130,6 +134,11 @@ const TARGETS: &[Target] = &[
     // One put that waits for a whole filter would raise the mean far more, but not the p99.
     ratio("module-search", MEAN, AtMost(1.5)),
     ratio("module-counter", RATE, AtLeast(10.0)),
+    ratio("live-latency", P50, AtMost(2.0)),
+    // A change that arrives while its query waits for a thread causes one more evaluation.
+    own("live-fanout", EVALUATIONS, AtMost(1.05)),
+    ratio("live-idle", CPU, AtMost(1.05)),
+    ratio("ranges", EVERY_FIGURE, AtMost(1.5)),
 ];
 
 /// With `--against`, the second subject is another build of Instar.
@@ -144,7 +153,17 @@ pub fn evaluate(comparisons: &[Comparison], is_against_instar: bool) -> Vec<(boo
     let targets = if is_against_instar { AGAINST_TARGETS } else { TARGETS };
     let pairs = comparisons.iter().flat_map(|it| targets.iter().map(move |target| (it, target)));
     let applicable = pairs.filter(|(it, target)| target.applies_to(it.workload));
-    applicable.map(|(comparison, target)| verdict(comparison, target)).collect()
+    let mut verdicts = Vec::new();
+    for (comparison, target) in applicable {
+        let mut figures = comparison.figures();
+        // Without any figure, the one verdict reports why.
+        if target.figure != EVERY_FIGURE || figures.is_empty() {
+            figures = vec![target.figure];
+        }
+        let judge = |figure| verdict(comparison, &Target { figure, ..*target });
+        verdicts.extend(figures.into_iter().map(judge));
+    }
+    verdicts
 }
 
 /// A failed run, or any error response from the first subject, misses the target. A victim's errors

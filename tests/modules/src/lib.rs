@@ -20,6 +20,8 @@ components! {
     PREFIX_QUOTA = "prefix-quota",
     /// `examples/secondary-index`.
     SECONDARY_INDEX = "secondary-index",
+    /// `examples/shards`.
+    SHARDS = "shards",
     /// `examples/rate-limit`.
     RATE_LIMIT = "rate-limit",
     /// Misbehaves on demand. This is the only Rust module for version 1 of the interface.

@@ -34,6 +34,7 @@ mod late_writes;
 mod leases;
 mod library;
 mod linearizability;
+mod live_queries;
 mod load;
 mod locks;
 mod lost_disks;
@@ -382,6 +383,7 @@ fn main() -> ExitCode {
         lost_disks::CASES,
         lost_locks::CASES,
         machines::DEPLOY_CASES,
+        live_queries::CASES,
         module_calls::CASES,
         module_faults::CASES,
         module_settings::CASES,

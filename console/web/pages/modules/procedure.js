@@ -1,19 +1,21 @@
-// Lists a module's procedures, calls or queries one, and shows the result.
+// Lists a module's procedures, calls, queries or watches one, and shows the result.
 
 import { call } from "../../api/client.js";
+import { watch } from "../../api/watch.js";
 import { decode, encode, fromText, text } from "../../lib/bytes.js";
 import { count } from "../../lib/format.js";
-import { mayWrite } from "../../state/session.js";
+import { mayWrite, session } from "../../state/session.js";
 import { fill, h } from "../../ui/dom.js";
 import { button } from "../../ui/feedback.js";
 import { field, form, input, select, submit, textarea } from "../../ui/form.js";
-import { card, muted, row, table } from "../../ui/parts.js";
+import { card, muted, notice, row, table } from "../../ui/parts.js";
 import { valueView } from "../../ui/value.js";
 import { EXAMPLES } from "./parts.js";
 
 /** @type {[string, string][]} */
 const KINDS = [
   ["query", "Query: only reads"],
+  ["watch", "Live query: shows each new result"],
   ["call", "Call: may write"],
 ];
 
@@ -38,6 +40,41 @@ async function procedureList(name, signal, choose) {
   return card("Calls and queries", "", table("Calls and queries", COLUMNS, rows));
 }
 
+/**
+ * Shows the results of a live query until the signal is aborted or the watch ends.
+ * @param {HTMLElement} output @param {string} key @param {AbortSignal} signal
+ */
+async function showLive(output, key, signal) {
+  let reason = "The member has closed the watch.";
+  try {
+    for await (const { events = [] } of watch({ key: encode(fromText(key)) }, signal)) {
+      const result = events.at(-1)?.kv;
+      if (!result) continue;
+      const value = await valueView(decode(result.value));
+      const revision = muted(`Live, at revision ${count(result.mod_revision)}`);
+      if (!signal.aborted) fill(output, card("Result", revision, value));
+    }
+  } catch (error) {
+    reason = error instanceof Error ? error.message : String(error);
+  }
+  if (!signal.aborted) fill(output, notice("bad", "The live query has ended", reason));
+}
+
+/**
+ * The prefix under which a module is mounted. Only root may look it up, so others type it.
+ * @param {string} name @param {string} typed @param {AbortSignal} signal
+ */
+async function mountOf(name, typed, signal) {
+  if (!session.isRoot) {
+    if (!typed.endsWith("/")) throw new Error("Enter the module's mount, such as /rpc/queue/.");
+    return typed;
+  }
+  const { modules = [] } = await call("Module/List", {}, { signal });
+  const mount = modules.find((it) => it.name === name)?.settings?.mount;
+  if (!mount) throw new Error("A live query needs a mount. Give the module one in its settings.");
+  return mount;
+}
+
 /** @param {string} name @param {AbortSignal} signal */
 export function procedureView(name, signal) {
   const procedure = input({
@@ -46,7 +83,7 @@ export function procedureView(name, signal) {
     placeholder: EXAMPLES[name]?.procedure,
   });
   const argument = textarea("", { class: "mono", placeholder: EXAMPLES[name]?.argument });
-  const [kind, output] = [select(KINDS.slice(0, mayWrite() ? 2 : 1)), h("div", "stack")];
+  const [kind, output] = [select(KINDS.slice(0, mayWrite() ? 3 : 2)), h("div", "stack")];
   /** @param {"Module/Call" | "Module/Query"} method @param {Api.Procedure} request */
   const run = async (method, request) => {
     const {
@@ -61,12 +98,21 @@ export function procedureView(name, signal) {
       card("Result", [muted(`Revision ${count(revision)}`), next], await valueView(decode(result))),
     );
   };
+  const mount = input({ class: "mono", placeholder: `/rpc/${name}/` });
+  let watching = new AbortController();
   const fields = [
     h("div", "row", field("Procedure", procedure), field("Kind", kind)),
     field("Argument", argument),
+    !session.isRoot && field("Mount, for a live query", mount),
   ];
-  const request = form(fields, submit("Run"), () => {
+  const request = form(fields, submit("Run"), async () => {
     fill(output);
+    watching.abort();
+    if (kind.value === "watch") {
+      const current = (watching = new AbortController());
+      const key = `${await mountOf(name, mount.value, signal)}${procedure.value}?arg=${argument.value}`;
+      return void showLive(output, key, AbortSignal.any([signal, current.signal]));
+    }
     const method = kind.value === "call" ? "Module/Call" : "Module/Query";
     return run(method, {
       name,
@@ -77,7 +123,7 @@ export function procedureView(name, signal) {
   const listed = h("div", "stack");
   const choose = (/** @type {Api.Described} */ chosen) => {
     procedure.value = chosen.name;
-    if (mayWrite()) kind.value = chosen.kind;
+    if (mayWrite() && (chosen.kind === "call" || kind.value === "call")) kind.value = chosen.kind;
     argument.focus();
   };
   // The form works without the list, which a module need not have and a role may not read.

@@ -107,3 +107,15 @@ pub(crate) fn record_events<C>(service: &Service<C>, caller: Caller<'_>, key: &[
     let method = method_name(super::grpc::method::WATCH);
     service.tally().add(Instant::now(), &caller.known_source(), method, key, &usage);
 }
+
+/// Counts one evaluation of a live query. `key` is without the query's argument.
+pub(crate) fn record_evaluation<C>(service: &Service<C>, caller: Caller<'_>, key: &[u8]) {
+    let (read, queue) = {
+        let notes = caller.account.notes();
+        (notes.time(Stage::Read).as_secs_f64(), notes.time(Stage::Queue).as_secs_f64())
+    };
+    let work = REQUEST_SECONDS + read;
+    let usage =
+        Usage { requests: 1.0, work, server_time: read, queue_time: queue, ..Usage::default() };
+    service.tally().add(Instant::now(), &caller.known_source(), "Watch/LiveQuery", key, &usage);
+}

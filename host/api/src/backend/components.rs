@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use instar_apply::{Mount, Via, Wait, Waiters};
+use instar_apply::{Evaluation, LiveQuery, Mount, Via, Wait, Waiters};
 use instar_node::scheduler::Slot;
 use instar_runtime::Telemetry;
 use proto::instar::kv::Identity;
@@ -49,6 +49,16 @@ pub trait ProcedureBackend: KvBackend {
         slot: Slot,
     ) -> impl Future<Output = Result<QueryModuleResponse, RequestError>> + Send;
 
+    /// Authorises a live query and runs it once, on this member's latest state.
+    fn evaluate(
+        &self,
+        query: Arc<LiveQuery>,
+        slot: Slot,
+    ) -> impl Future<Output = Result<Evaluation, RequestError>> + Send;
+
+    /// The applied index of the state that [`Self::evaluate`] would read now.
+    fn latest_index(&self) -> u64;
+
     /// Runs a call on this member's state, without applying it or checking permissions. Returns what
     /// it would wait for, or `None` if it would end in any other way.
     fn would_wait(
@@ -66,7 +76,7 @@ pub trait ProcedureBackend: KvBackend {
         slot: Slot,
     ) -> impl Future<Output = Result<PreviewReactionsResponse, RequestError>> + Send;
 
-    /// The calls that wait on this member, which all backends share.
+    /// The calls that wait and the live queries on this member, which all backends share.
     fn waiters(&self) -> &Waiters;
 
     /// The mount that a key lies under. Called for every put and get, so it must be cheap.

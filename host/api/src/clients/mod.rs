@@ -132,13 +132,18 @@ impl Clients {
         Ok(())
     }
 
-    /// Closes the connections that must end although they are idle. Runs until the server stops.
-    pub(crate) async fn supervise(&self, backend: &impl IdentityBackend) {
+    /// Closes the connections that must end although they are idle. Calls `auth_changed` after
+    /// authentication, users or roles have changed. Runs until the server stops.
+    pub(crate) async fn supervise(&self, backend: &impl IdentityBackend, auth_changed: impl Fn()) {
         let mut checked = None;
         loop {
+            let before = checked;
             if let Err(error) = self.check_all(backend, &mut checked).await {
                 // The member is out of service, which is reported elsewhere.
                 logging::debug!(%error, "cannot check the users of connections");
+            }
+            if checked != before {
+                auth_changed();
             }
             tokio::time::sleep(limits::CONNECTION_CHECK_INTERVAL).await;
         }

@@ -1,6 +1,9 @@
 //! gRPC statuses and their encoding in trailers.
 
+use std::fmt;
+
 use http::HeaderValue;
+use instar_metrics::METHOD_CODES;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 /// The ASCII characters that are percent-encoded in `grpc-message`. Non-ASCII always is.
@@ -53,6 +56,14 @@ impl Status {
     pub(crate) fn message_header(&self) -> Option<HeaderValue> {
         let encoded = utf8_percent_encode(&self.message, ENCODED);
         HeaderValue::try_from(encoded.to_string()).ok()
+    }
+}
+
+/// The form in which etcd puts a status into the `cancel_reason` of a watch.
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let code = METHOD_CODES.get(self.code as usize).unwrap_or(&"Unknown");
+        write!(f, "rpc error: code = {code} desc = {}", self.message)
     }
 }
 

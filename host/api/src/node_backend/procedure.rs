@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use instar_apply::{Handle, ID_MARK, MachineDigest, ModuleQuery, Via, Wait};
+use instar_apply::{Evaluation, Handle, ID_MARK, LiveQuery, MachineDigest, ModuleQuery, Via, Wait};
 use instar_node::scheduler::Slot;
 use instar_runtime::{OUT_OF_FUEL, QueryError, Rejection};
 use proto::instar::log::host_command::Kind;
@@ -54,10 +54,30 @@ pub async fn query(
     let machines = shared.machines.clone();
     let reply = pool
         .run_charged(slot, move |_| instar_apply::query_module(&views.latest(), &machines, query));
-    reply.await?.map_err(|error| match error {
-        QueryError::Rejected(rejection) => with_advice(shared, &name, rejection),
+    reply.await?.map_err(|error| query_error(shared, &name, error))
+}
+
+/// Runs a live query once on this member's state.
+pub async fn evaluate(
+    shared: &Shared,
+    pool: &QueryPool,
+    slot: Slot,
+    query: Arc<LiveQuery>,
+) -> Result<Evaluation, RequestError> {
+    upgrade::require(shared, |rules| rules.modules.has_version_2(), "module queries")?;
+    let (views, machines, live) = (shared.views.clone(), shared.machines.clone(), query.clone());
+    let time_ms = shared.node.raft.time_ms();
+    let evaluation = pool.run_charged(slot, move |_| {
+        instar_apply::evaluate_live_query(&views.latest(), &machines, &live, time_ms)
+    });
+    evaluation.await?.map_err(|error| query_error(shared, &query.mount.module, error))
+}
+
+fn query_error(shared: &Shared, module: &str, error: QueryError) -> RequestError {
+    match error {
+        QueryError::Rejected(rejection) => with_advice(shared, module, rejection),
         failed => shared.query_error(failed),
-    })
+    }
 }
 
 /// Runs a call on this member's state without applying it.

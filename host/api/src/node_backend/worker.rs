@@ -72,6 +72,21 @@ impl NodeBackend {
         work(&mut self.reader.lock())
     }
 
+    /// Lets watchers become live queries when a module is mounted above their key. A client may start
+    /// before the module is installed, or watch on a member that has not applied the mount yet.
+    pub(super) async fn announce_mounts(&self) {
+        let modules = self.shared.node.waiters.subscribe_to(Arc::default());
+        let mut known = Arc::default();
+        loop {
+            let mounts = self.shared.node.mounts.load_full();
+            if mounts != known {
+                self.watches.announce_mounts(|key| mounts.find(key).is_some());
+                known = mounts;
+            }
+            modules.changed().await;
+        }
+    }
+
     /// Fails while this member is out of service.
     pub(super) fn check_service(&self) -> Result<(), RequestError> {
         self.shared.node.status.service.out_of_service().map_or(Ok(()), |why| Err(why.into()))

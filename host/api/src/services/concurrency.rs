@@ -222,6 +222,7 @@ impl<C: WatchBackend> LocalWatch<'_, C> {
                 Some(
                     WatchMessage::Created { .. }
                     | WatchMessage::Canceled { .. }
+                    | WatchMessage::Mounted { .. }
                     | WatchMessage::Progress { .. },
                 ) => {}
             }

@@ -1,5 +1,5 @@
 //! The gRPC services, one file each, and their helpers: `checks`, `concurrency`, `interruption`,
-//! `mount`, `quota` and `waiting`.
+//! `live`, `mount`, `quota` and `waiting`.
 
 pub(crate) mod auth;
 pub(crate) mod browse;
@@ -12,6 +12,7 @@ pub(crate) mod health;
 pub(crate) mod interruption;
 pub(crate) mod kv;
 pub(crate) mod lease;
+mod live;
 pub(crate) mod load;
 pub(crate) mod lock;
 pub(crate) mod machine;

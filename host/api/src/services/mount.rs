@@ -8,10 +8,12 @@
 //! MOUNT PROCEDURE ?page=TOKEN [&arg=ARGUMENT]  the key that a page returns if there are more
 //! ```
 
+use std::sync::Arc;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use instar_apply::{Fields, Mount, Target, Via, call_result};
+use instar_apply::{Fields, LiveQuery, Mount, Target, Via, call_result};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::instar::kv::KeyRange;
@@ -101,7 +103,7 @@ pub(super) async fn get<C: ProcedureBackend>(
 ) -> Result<Frame, Status> {
     let range: pb::RangeRequest = decode(message)?;
     // Even a malformed argument stays out of the logs.
-    let key = range.key.slice(..split(&range.key, b'?').0.len());
+    let key = range.key.slice_ref(without_options(&range.key, &mount));
     let logged = pb::RangeRequest { key, ..Default::default() };
     caller.account.notes().request = logged.encode_to_vec().into();
     let query = parse_query(path(&range.key, &mount)?)?;
@@ -127,6 +129,28 @@ pub(super) async fn get<C: ProcedureBackend>(
     // A client may watch from the header's revision on, so that must not be newer than the result.
     let latest = if revision > 0 { service.backend.revision() } else { page.revision as u64 };
     Ok(room.fill(Frame::response(&service.header(latest), &body)))
+}
+
+/// Parses the key of a watch under a mount.
+pub(super) fn live_query(
+    key: &[u8],
+    mount: Mount,
+    user: Option<Arc<str>>,
+) -> Result<LiveQuery, Status> {
+    let QueryModuleRequest { procedure, argument, page_token, .. } =
+        parse_query(path(key, &mount)?)?;
+    Target::parse(procedure.as_bytes()).map_err(RequestError::Rejected)?;
+    if !page_token.is_empty() {
+        return Err(invalid("a watch cannot name a page: read the pages of a query with get"));
+    }
+    // A copy, because the watcher must not keep the buffer of its request.
+    Ok(LiveQuery { mount, key: Bytes::copy_from_slice(key), procedure, argument, user })
+}
+
+/// A key under a mount without its page token and argument.
+pub(super) fn without_options<'k>(key: &'k [u8], mount: &Mount) -> &'k [u8] {
+    let path = key.get(mount.prefix.len()..).unwrap_or_default();
+    &key[..key.len() - path.len() + split(path, b'?').0.len()]
 }
 
 /// Splits at the first `separator`. The second part is empty if there is none.

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
-use instar_apply::WatchEvent;
+use instar_apply::{Mount, WatchEvent};
 use instar_env::panics;
 use instar_metrics::metrics;
 use instar_node::watch::{Shortcut, WatchMessage, WatchRequest, WatchStream};
+use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -17,10 +18,11 @@ use proto::instar::kv::KeyRange;
 use proto::instar::kv::auth_check::Right;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use super::interruption;
+use super::live::{self, LiveQueries, ProgressKind};
+use super::{interruption, mount};
 use crate::accounting::{self, Ended};
 use crate::admission;
-use crate::backend::{RequestError, WatchBackend};
+use crate::backend::{ProcedureBackend, RequestError, WatchBackend};
 use crate::clients::{ClientConnection, Clients};
 use crate::context::Service;
 use crate::grpc::call::Disconnected;
@@ -30,7 +32,7 @@ use crate::grpc::method::{Method, WATCH};
 use crate::grpc::status::{Code, Status};
 use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::{Frame, ResponseHeader, field_bytes, number_bytes, put_number, put_prefix};
-use crate::identity::{self, Caller};
+use crate::identity::{self, Caller, Principal};
 
 /// The ID reported for a watcher that was not created (etcd's InvalidWatchID).
 const NO_WATCHER: i64 = -1;
@@ -47,13 +49,29 @@ const LOOKUPS_PER_YIELD: usize = 64;
 
 /// Serves a stream until the client cancels it. After a half-close, the client still receives
 /// events.
-pub(crate) async fn serve<C: WatchBackend>(
+pub(crate) async fn serve<C: WatchBackend + ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
 ) -> Result<Result<(), Status>, Disconnected> {
     let stream = service.backend.watches().open();
+    let live = LiveQueries::new(service, caller, &stream);
+    tokio::select! {
+        biased;
+        ended = serve_requests(service, caller, &stream, &live, requests, responses) => ended,
+        never = live.run() => never,
+    }
+}
+
+async fn serve_requests<C: WatchBackend + ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    stream: &WatchStream<'_>,
+    live: &LiveQueries<'_, C>,
+    requests: &mut Requests<'_>,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Disconnected> {
     let mut progress_due = ticks(with_jitter(service.settings.grpc.watch_progress_notify_interval));
     let mut is_open = true;
     let mut wants_progress = false;
@@ -71,7 +89,7 @@ pub(crate) async fn serve<C: WatchBackend>(
                 Ok(Some(message)) => match decode_streamed(&message) {
                     Ok(request) => {
                         // Boxed, because requests are rare on a watch stream.
-                        let handled = Box::pin(handle(service, caller, &stream, request, message));
+                        let handled = Box::pin(handle(service, caller, stream, live, request, message));
                         responses.drive_until(handled).await?;
                         if stream.wants_progress() != wants_progress {
                             wants_progress = !wants_progress;
@@ -85,20 +103,21 @@ pub(crate) async fn serve<C: WatchBackend>(
                 Ok(None) => is_open = false,
                 Err(status) => return Ok(Err(status)),
             },
-            _ = progress_due.tick(), if wants_progress => stream.notify_progress(),
+            _ = progress_due.tick(), if wants_progress => live.report_progress(ProgressKind::Periodic),
         }
         if !has_room {
             stream.set_unread(unread_bytes(responses));
         }
         let last_event =
-            match send_queued(service, caller, &stream, &mut previous_values, responses).await {
+            match send_queued(service, caller, stream, live, &mut previous_values, responses).await
+            {
                 Ok(last_event) => last_event,
                 Err(status) => return Ok(Err(status)),
             };
         // This includes what the hub has sent directly since the last event that came here.
         if let Some(event) = last_event {
             let before = std::mem::replace(&mut recorded_bytes, responses.sent_bytes());
-            accounting::record_events(service, caller, event.key(), recorded_bytes - before);
+            record_events(service, caller, &event, recorded_bytes - before);
         }
         if !responses.has_room() {
             stream.set_unread(unread_bytes(responses));
@@ -108,11 +127,24 @@ pub(crate) async fn serve<C: WatchBackend>(
     }
 }
 
+fn record_events<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    event: &WatchEvent,
+    bytes: usize,
+) {
+    let key = event.key();
+    let mount = service.backend.mount_of(key);
+    let shown = mount.map_or(key, |mount| mount::without_options(key, &mount));
+    accounting::record_events(service, caller, shown, bytes);
+}
+
 /// Sends the stream's messages while the client has room. Returns the last event among them.
-async fn send_queued<C: WatchBackend>(
+async fn send_queued<C: WatchBackend + ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     stream: &WatchStream<'_>,
+    live: &LiveQueries<'_, C>,
     previous_values: &mut PreviousValues,
     responses: &mut Responses<'_, '_>,
 ) -> Result<Option<Arc<WatchEvent>>, Status> {
@@ -123,6 +155,9 @@ async fn send_queued<C: WatchBackend>(
         let mut previous = Vec::new();
         if let WatchMessage::Compacted { id, .. } = message {
             stream.release_compacted(id);
+        }
+        if let WatchMessage::Mounted { watcher, key } = &message {
+            Box::pin(live.convert(*watcher, key.clone())).await;
         }
         if let WatchMessage::Events { events, prev_kv, revision, .. } = &message {
             service.clients.check_events(&*service.backend, caller.connection, *revision)?;
@@ -248,15 +283,8 @@ fn with_jitter(interval: Duration) -> Duration {
     interval + interval.mul_f64(rand::random_range(0.0..0.1))
 }
 
-/// Returns the watcher to create if the caller may, and records the request.
-async fn check<C: WatchBackend>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-    stream: &WatchStream<'_>,
-    create: pb::WatchCreateRequest,
-    message: Bytes,
-) -> Result<WatchRequest, Status> {
-    let mut request = WatchRequest {
+fn watch_request(create: pb::WatchCreateRequest) -> WatchRequest {
+    WatchRequest {
         id: create.watch_id,
         no_put: create.filters.contains(&FilterType::Noput.into()),
         no_delete: create.filters.contains(&FilterType::Nodelete.into()),
@@ -267,18 +295,37 @@ async fn check<C: WatchBackend>(
         fragment: create.fragment,
         progress_notify: create.progress_notify,
         ..WatchRequest::default()
-    };
+    }
+}
+
+/// Checks that the caller may create the watcher, applies its limits, and records the request. `mount`
+/// is set for a live query.
+async fn check<C: WatchBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    stream: &WatchStream<'_>,
+    request: &mut WatchRequest,
+    mount: Option<&Mount>,
+    mut message: Bytes,
+) -> Result<Principal, Status> {
     // The watch hub rejects a negative revision.
     if request.start_revision < 0 {
-        return Ok(request);
+        return Ok(Principal::default());
     }
     let started = std::time::Instant::now();
-    let key = if request.key.is_empty() { FIRST_KEY } else { request.key.clone() };
+    let mut key = if request.key.is_empty() { FIRST_KEY } else { request.key.clone() };
+    if let Some(mount) = mount {
+        // As for a get, the query's argument needs no permission, and stays out of the logs.
+        key = key.slice_ref(mount::without_options(&key, mount));
+        let create = pb::WatchCreateRequest { key: key.clone(), ..Default::default() };
+        let request_union = Some(RequestUnion::CreateRequest(create));
+        message = pb::WatchRequest { request_union }.encode_to_vec().into();
+    }
     let keys = KeyRange { key, range_end: request.range_end.clone() };
     let checked = match identity::require(service, caller, Right::Read(keys)).await {
-        Ok(principal) => {
-            admission::admit_watcher(caller, &principal, &mut request).map_err(Status::from)
-        }
+        Ok(principal) => admission::admit_watcher(caller, &principal, request)
+            .map(|()| principal)
+            .map_err(Status::from),
         Err(status) => Err(status),
     };
     caller.account.received(message);
@@ -289,7 +336,7 @@ async fn check<C: WatchBackend>(
     // The stream lives long, and must not keep the buffer of a request.
     caller.account.received(Bytes::new());
     stream.set_owner(caller.known_source().row(accounting::method_name(WATCH)));
-    checked.map(|()| request)
+    checked
 }
 
 /// Why a watcher is not created, in the form that etcd's clients match on. For the first two they
@@ -312,22 +359,29 @@ fn reason(status: &Status) -> &'static str {
     }
 }
 
-async fn handle<C: WatchBackend>(
+async fn handle<C: WatchBackend + ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     stream: &WatchStream<'_>,
+    live: &LiveQueries<'_, C>,
     request: pb::WatchRequest,
     message: Bytes,
 ) {
     match request.request_union {
         Some(RequestUnion::CreateRequest(create)) => {
-            match check(service, caller, stream, create, message).await {
-                Ok(request) => stream.create(&request),
-                Err(status) => stream.reject(reason(&status)),
+            let mut request = watch_request(create);
+            let mount = live::mount_of(service, &request);
+            let checked =
+                check(service, caller, stream, &mut request, mount.as_ref(), message).await;
+            // A module may have been mounted during the check.
+            match (checked, mount.or_else(|| live::mount_of(service, &request))) {
+                (Ok(principal), Some(mount)) => live.create(request, mount, principal).await,
+                (Ok(_), None) => _ = stream.create(&request),
+                (Err(status), _) => stream.reject(reason(&status).into()),
             }
         }
         Some(RequestUnion::CancelRequest(cancel)) => stream.cancel(cancel.watch_id),
-        Some(RequestUnion::ProgressRequest(_)) => stream.request_progress(),
+        Some(RequestUnion::ProgressRequest(_)) => live.report_progress(ProgressKind::Requested),
         // etcd ignores it too.
         None => {}
     }
@@ -349,14 +403,15 @@ fn send<C: WatchBackend>(
                 watch_id: NO_WATCHER,
                 created: true,
                 canceled: true,
-                cancel_reason: reason.to_owned(),
+                cancel_reason: reason.into_owned(),
                 ..Response::default()
             };
             (revision, response)
         }
-        WatchMessage::Canceled { id: watch_id, revision } => {
-            (revision, Response { watch_id, canceled: true, ..Response::default() })
+        WatchMessage::Canceled { id: watch_id, revision, reason: cancel_reason } => {
+            (revision, Response { watch_id, canceled: true, cancel_reason, ..Response::default() })
         }
+        WatchMessage::Mounted { .. } => return,
         WatchMessage::Compacted { id: watch_id, compact_revision } => {
             // The header has no revision, as in etcd.
             (0, Response { watch_id, canceled: true, compact_revision, ..Response::default() })
@@ -451,7 +506,6 @@ fn send_events(
 mod tests {
     use std::cell::Cell;
 
-    use prost::Message;
     use proto::mvccpb::KeyValue;
 
     use super::*;

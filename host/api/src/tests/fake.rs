@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use instar_apply::{EventFeed, Mount, Standby, TokenKey, Via, Wait, Waiters, WatchEvent};
+use instar_apply::{
+    Evaluation, EventFeed, LiveQuery, Mount, Standby, TokenKey, Via, Wait, Waiters, WatchEvent,
+};
 use instar_metrics::{MachineGauge, MachineStatus};
 use instar_node::scheduler::{Scheduler, Slot};
 use instar_node::watch::Hub;
@@ -554,6 +556,14 @@ impl ProcedureBackend for Fake {
         _: Slot,
     ) -> Result<QueryModuleResponse, RequestError> {
         unsupported()
+    }
+
+    async fn evaluate(&self, _: Arc<LiveQuery>, _: Slot) -> Result<Evaluation, RequestError> {
+        unsupported()
+    }
+
+    fn latest_index(&self) -> u64 {
+        0
     }
 
     async fn would_wait(

@@ -55,6 +55,12 @@ impl WatchEvent {
         WatchEvent::new(revision, true, &kv.encode_to_vec())
     }
 
+    /// The event with which a live query delivers a result.
+    pub(crate) fn of_result(key: Bytes, value: Bytes, revision: i64) -> Option<WatchEvent> {
+        let kv = KeyValue { key, value, mod_revision: revision, ..KeyValue::default() };
+        WatchEvent::new(revision, false, &kv.encode_to_vec())
+    }
+
     fn new(revision: i64, is_delete: bool, mut kv: &[u8]) -> Option<WatchEvent> {
         let encoded = encode(if is_delete { DELETE } else { PUT }, kv);
         let position = |rest: &[u8]| u32::try_from(encoded.len() - rest.len()).ok();

@@ -2,5 +2,6 @@
 
 pub(crate) mod event;
 pub(crate) mod feed;
+pub(crate) mod intervals;
 pub(crate) mod prefix_filter;
 pub(crate) mod previous;

@@ -118,6 +118,10 @@ impl ActiveModules {
         &self.environment.unwrap_or(Environment::OLDEST).rules().modules
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.modules.len()
+    }
+
     pub(crate) fn mounts(&self) -> &Mounts {
         &self.mounts
     }

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! batch > mounted > procedures > alarms, hooks > admit, react > changes, leases > entry > draft
-//! batch, contents, preview, rows, validation > activation, query, waiters > active, former_mounts, permissions
-//!     > conventions, missed, request_ids > timers > reader, commands, removal > kv_access, settings
-//!     > mounts, target, versions, wait
+//! preview > batch, contents, live_query, rows, validation > activation, query, waiters
+//!     > active, former_mounts, permissions > conventions, missed, request_ids > timers
+//!     > reader, commands, removal > kv_access, settings > mounts, read_set, target, versions, wait
 //! ```
 
 pub(crate) mod activation;
@@ -22,6 +22,7 @@ pub(crate) mod former_mounts;
 mod hooks;
 pub(crate) mod kv_access;
 mod leases;
+pub(crate) mod live_query;
 pub(crate) mod missed;
 pub(crate) mod mounted;
 pub(crate) mod mounts;
@@ -30,6 +31,7 @@ pub(crate) mod preview;
 mod procedures;
 pub(crate) mod query;
 mod react;
+pub(crate) mod read_set;
 pub(crate) mod reader;
 pub mod removal;
 pub(crate) mod request_ids;

@@ -47,8 +47,23 @@ pub struct ModuleQuery {
 pub fn query_module(
     view: &Arc<View>,
     registry: &Arc<ComponentRegistry>,
-    ModuleQuery { request, identity, via, time_ms }: ModuleQuery,
+    query: ModuleQuery,
 ) -> Result<QueryModuleResponse, QueryError> {
+    Ok(run(view, registry, query, |access| access)?.response)
+}
+
+pub(super) struct Page {
+    pub response: QueryModuleResponse,
+    pub has_read_clock: bool,
+}
+
+/// Like [`query_module`]. `wrap` may put a layer between the module and the state.
+pub(super) fn run(
+    view: &Arc<View>,
+    registry: &Arc<ComponentRegistry>,
+    ModuleQuery { request, identity, via, time_ms }: ModuleQuery,
+    wrap: impl FnOnce(Access) -> Access,
+) -> Result<Page, QueryError> {
     let QueryModuleRequest { name, procedure, argument, .. } = &request;
     let applied = view.applied_state();
     let (revision, cursor) = position(&request, applied.revision.max(1))?;
@@ -81,8 +96,8 @@ pub fn query_module(
     let hook = Hook::Query { procedure, argument, cursor };
     let budget = module.settings.query_fuel;
     let mut fuel = budget;
-    let reply = match module.code.run(hook, access, moment, &mut fuel) {
-        Ok(finished) => finished.reply?,
+    let (reply, has_read_clock) = match module.code.run(hook, wrap(access), moment, &mut fuel) {
+        Ok(finished) => (finished.reply?, finished.wall_time_ms.is_some()),
         Err(CallError::Fault(fault)) => {
             let fault = fault.with_budget_advice(name, "--query-fuel", budget);
             module.code.log_failure(moment.index, &fault);
@@ -95,7 +110,9 @@ pub fn query_module(
     } else {
         [&revision.to_be_bytes(), &*reply.next].concat().into()
     };
-    Ok(QueryModuleResponse { result: reply.body, revision: revision as i64, next_page_token })
+    let response =
+        QueryModuleResponse { result: reply.body, revision: revision as i64, next_page_token };
+    Ok(Page { response, has_read_clock })
 }
 
 /// An unrestricted query reads as the host, and would show a tenant the keys of its predecessor.

@@ -1,9 +1,11 @@
-//! The calls that wait on this member: wakes them when what they wait for changes, and keeps them in
-//! order. `api/src/services/waiting.rs` decides what a woken call does.
+//! The calls that wait and the live queries on this member: wakes them when what they depend on changes,
+//! and keeps the calls in order. `api/src/services/waiting.rs` decides what a woken call does, and
+//! `api/src/services/live/` what a woken query does.
 //!
 //! - A call subscribes before it reads the state, and the apply thread notifies after it has
 //!   published the state, so no change is missed.
-//! - Everything here belongs to an open call, so the API's `OPEN_CALLS` bounds it.
+//! - Everything here belongs to an open call or a live query, so the API's `OPEN_CALLS` and
+//!   `LIVE_QUERIES` bound it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,11 +19,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard};
 
 use super::commands::row_prefix;
+use super::read_set::{Ranges, ReadSet};
 use super::request_ids::Fingerprint;
 use super::wait::Wait;
+use crate::events::event::WatchEvent;
 use crate::events::feed::KEYS;
+use crate::events::intervals::Intervals;
 use crate::fields::Fields;
-use crate::limits::{MODULE_EVENTS, MODULE_WAITING_KINDS};
+use crate::limits::{MODULE_EVENTS, MODULE_WAITING_KINDS, MODULE_WAKE_MATCHES};
 
 /// `key` of a KeyValue.
 const KEY: u32 = 1;
@@ -31,9 +36,9 @@ pub struct Waiters(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    keys: Prefixes,
+    keys: Intervals<u64>,
     /// Rows of the host table.
-    rows: Prefixes,
+    rows: Intervals<u64>,
     /// The subscriptions by the number of their call, which is its order of arrival.
     subscribed: BTreeMap<u64, Arc<Notify>>,
     last_number: u64,
@@ -45,35 +50,19 @@ struct State {
     known: BTreeSet<Fingerprint>,
 }
 
-/// Finds the calls that wait for a key, at a cost that does not depend on the number of calls.
-#[derive(Default)]
-struct Prefixes(BTreeMap<usize, BTreeMap<Vec<u8>, BTreeSet<u64>>>);
-
-impl Prefixes {
-    fn add(&mut self, prefix: &[u8], number: u64) {
-        self.0.entry(prefix.len()).or_default().entry(prefix.to_vec()).or_default().insert(number);
+impl State {
+    fn wake_all(&self) {
+        self.subscribed.values().for_each(|changed| changed.notify_one());
     }
+}
 
-    fn remove(&mut self, prefix: &[u8], number: u64) {
-        let Some(of_length) = self.0.get_mut(&prefix.len()) else { return };
-        let Some(numbers) = of_length.get_mut(prefix) else { return };
-        numbers.remove(&number);
-        if numbers.is_empty() {
-            of_length.remove(prefix);
-        }
-        if of_length.is_empty() {
-            self.0.remove(&prefix.len());
-        }
-    }
-
-    /// Adds the prefixes of `key` to `found`, with their calls.
-    fn find<'a>(&'a self, key: &[u8], found: &mut BTreeMap<&'a [u8], &'a BTreeSet<u64>>) {
-        for (length, of_length) in self.0.range(..=key.len()) {
-            if let Some((prefix, numbers)) = of_length.get_key_value(&key[..*length]) {
-                found.insert(prefix, numbers);
-            }
-        }
-    }
+/// What a committed batch has changed.
+pub(crate) struct Changes<'a> {
+    /// Rows of the host table.
+    pub rows: &'a [Bytes],
+    /// `None` unless the batch's events were built for watchers.
+    pub events: Option<&'a [Arc<WatchEvent>]>,
+    pub outcomes: &'a [Outcome],
 }
 
 impl Waiters {
@@ -92,16 +81,28 @@ impl Waiters {
 
     /// A call has one subscription at a time.
     pub fn subscribe(&self, call: &Arrival<'_>, wait: &Wait) -> Subscription<'_> {
-        let Arrival { module, number, .. } = *call;
-        let own = row_prefix(module);
-        let rows: Vec<_> = wait.rows.iter().map(|row| [&own[..], row].concat()).collect();
+        let own = row_prefix(call.module);
+        let rows = Ranges::of_prefixes(wait.rows.iter().map(|row| [&own[..], row].concat()));
+        let keys = Ranges::of_prefixes(wait.keys.iter().cloned());
+        self.add(&mut self.0.lock(), call.number, Arc::new(ReadSet { keys, rows }))
+    }
+
+    /// Subscribes to the changes of a live query's read set. A subscription to the empty set is still
+    /// woken when the modules change.
+    pub fn subscribe_to(&self, reads: Arc<ReadSet>) -> Subscription<'_> {
         let mut state = self.0.lock();
+        state.last_number += 1;
+        let number = state.last_number;
+        self.add(&mut state, number, reads)
+    }
+
+    fn add(&self, state: &mut State, number: u64, reads: Arc<ReadSet>) -> Subscription<'_> {
         let changed = Arc::new(Notify::new());
-        wait.keys.iter().for_each(|prefix| state.keys.add(prefix, number));
-        rows.iter().for_each(|prefix| state.rows.add(prefix, number));
+        reads.keys.0.iter().for_each(|(start, end)| state.keys.insert(start, end, number));
+        reads.rows.0.iter().for_each(|(start, end)| state.rows.insert(start, end, number));
         let earlier = state.subscribed.insert(number, changed.clone());
         debug_assert!(earlier.is_none(), "a call has one subscription at a time");
-        Subscription { waiters: self, number, keys: wait.keys.clone(), rows, changed }
+        Subscription { waiters: self, number, reads, changed }
     }
 
     /// Waits until all that entered this queue earlier have left it.
@@ -139,7 +140,12 @@ impl Waiters {
     pub(crate) fn reset(&self) {
         let mut state = self.0.lock();
         state.known.clear();
-        state.subscribed.values().for_each(|changed| changed.notify_one());
+        state.wake_all();
+    }
+
+    /// Wakes every subscription, because users or roles have changed.
+    pub fn wake_all(&self) {
+        self.0.lock().wake_all();
     }
 
     /// The keys of the host table's rows among a batch's writes.
@@ -148,39 +154,54 @@ impl Waiters {
         own.map(|(_, key, _)| key.clone()).collect()
     }
 
-    /// Wakes the calls that wait for a batch's changes. `view` has committed it.
-    pub(crate) fn applied(
-        &self,
-        view: &View,
-        rows: &[Bytes],
-        outcomes: &[Outcome],
-    ) -> Result<(), StorageError> {
+    /// Wakes the subscriptions to a batch's changes. `view` has committed the batch.
+    pub(crate) fn applied(&self, view: &View, changes: &Changes<'_>) -> Result<(), StorageError> {
         let state = self.0.lock();
-        if state.subscribed.is_empty() || Bug::WaitingCallNotWoken.is_planted() {
+        if state.keys.is_empty() && state.rows.is_empty() || Bug::WaitingCallNotWoken.is_planted() {
             return Ok(());
         }
-        let mut of_rows = BTreeMap::new();
-        let mut of_keys = BTreeMap::new();
-        rows.iter().for_each(|row| state.rows.find(row, &mut of_rows));
-        let keys = if state.keys.0.is_empty() { None } else { view.table_named(KEYS) };
-        let events = outcomes.iter().flat_map(|outcome| &outcome.events);
-        let mut events = events.filter(|event| Some(event.table) == keys);
-        for event in events.by_ref().take(MODULE_EVENTS) {
-            view.get(event.table, &event.key, &mut |value| {
-                if let Some((_, key)) = Fields(value).find(|(number, _)| *number == KEY) {
-                    state.keys.find(key, &mut of_keys);
-                }
-            })?;
+        let mut woken = Vec::new();
+        let mut find = |ranges: &Intervals<u64>, key: &[u8]| {
+            if woken.len() <= MODULE_WAKE_MATCHES {
+                ranges.containing(key, &mut |number| woken.push(number));
+            }
+        };
+        changes.rows.iter().for_each(|row| find(&state.rows, row));
+        let mut is_complete = true;
+        match changes.events {
+            _ if state.keys.is_empty() => {}
+            Some(events) => events.iter().for_each(|event| find(&state.keys, event.key())),
+            None => is_complete = read_keys(view, changes.outcomes, |key| find(&state.keys, key))?,
         }
-        if events.next().is_some() {
-            // Reading them all would hold the lock, and so the API threads, for too long.
-            of_keys.extend(state.keys.0.values().flatten().map(|(key, calls)| (&key[..], calls)));
+        if !is_complete || woken.len() > MODULE_WAKE_MATCHES {
+            state.wake_all();
+            return Ok(());
         }
-        let woken: BTreeSet<_> =
-            of_rows.into_values().chain(of_keys.into_values()).flatten().collect();
-        woken.into_iter().filter_map(|it| state.subscribed.get(it)).for_each(|it| it.notify_one());
+        woken.sort_unstable();
+        woken.dedup();
+        woken.iter().filter_map(|it| state.subscribed.get(it)).for_each(|it| it.notify_one());
         Ok(())
     }
+}
+
+/// Visits the keys that the outcomes have changed. Returns false if it has left some out, because
+/// reading them all would hold the lock, and so the API threads, for too long.
+fn read_keys(
+    view: &View,
+    outcomes: &[Outcome],
+    mut visit: impl FnMut(&[u8]),
+) -> Result<bool, StorageError> {
+    let keys = view.table_named(KEYS);
+    let events = outcomes.iter().flat_map(|outcome| &outcome.events);
+    let mut events = events.filter(|event| Some(event.table) == keys);
+    for event in events.by_ref().take(MODULE_EVENTS) {
+        view.get(event.table, &event.key, &mut |value| {
+            if let Some((_, key)) = Fields(value).find(|(number, _)| *number == KEY) {
+                visit(key);
+            }
+        })?;
+    }
+    Ok(events.next().is_none())
 }
 
 /// A call that waits.
@@ -205,8 +226,7 @@ impl Drop for Arrival<'_> {
 pub struct Subscription<'a> {
     waiters: &'a Waiters,
     number: u64,
-    keys: Vec<Vec<u8>>,
-    rows: Vec<Vec<u8>>,
+    reads: Arc<ReadSet>,
     changed: Arc<Notify>,
 }
 
@@ -220,8 +240,12 @@ impl Subscription<'_> {
 impl Drop for Subscription<'_> {
     fn drop(&mut self) {
         let mut state = self.waiters.0.lock();
-        self.keys.iter().for_each(|prefix| state.keys.remove(prefix, self.number));
-        self.rows.iter().for_each(|prefix| state.rows.remove(prefix, self.number));
+        for (start, end) in &self.reads.keys.0 {
+            state.keys.remove(start, end, self.number);
+        }
+        for (start, end) in &self.reads.rows.0 {
+            state.rows.remove(start, end, self.number);
+        }
         let subscription = state.subscribed.remove(&self.number);
         debug_assert!(subscription.is_some(), "a subscription lasts as long as its call");
     }
@@ -271,6 +295,6 @@ mod tests {
         drop(call);
         let state = waiters.0.lock();
         assert!(state.queues.is_empty() && state.subscribed.is_empty() && state.waiting.is_empty());
-        assert!(state.keys.0.is_empty() && state.rows.0.is_empty());
+        assert!(state.keys.is_empty() && state.rows.is_empty());
     }
 }

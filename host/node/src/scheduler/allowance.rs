@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::limits;
 
 #[derive(Debug, Default)]
-pub(super) struct Allowance {
+pub struct Allowance {
     used: AtomicUsize,
     limit: AtomicUsize,
 }
@@ -22,7 +22,7 @@ pub struct Permit {
 }
 
 impl Allowance {
-    pub(super) fn new(limit: usize) -> Arc<Self> {
+    pub fn new(limit: usize) -> Arc<Self> {
         Arc::new(Self { used: AtomicUsize::new(0), limit: AtomicUsize::new(limit) })
     }
 
@@ -51,11 +51,7 @@ impl Allowance {
     }
 
     /// Takes from both. `None` if a limit or the share is reached.
-    pub(super) fn take_from(
-        self: &Arc<Self>,
-        all: &Arc<Self>,
-        amount: usize,
-    ) -> Option<[Permit; 2]> {
+    pub fn take_from(self: &Arc<Self>, all: &Arc<Self>, amount: usize) -> Option<[Permit; 2]> {
         if self.used() >= self.share_of(all) {
             return None;
         }

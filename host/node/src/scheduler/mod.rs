@@ -50,8 +50,7 @@ use instar_metrics::{QueueMetrics, metrics};
 use instar_raft::MemberStatus;
 use tokio::time::Instant;
 
-use self::allowance::Allowance;
-pub use self::allowance::Permit;
+pub use self::allowance::{Allowance, Permit};
 use self::client::Users;
 pub use self::client::{Client, ClientId};
 pub use self::connection::{Connection, Reservation, hold_until_sent};

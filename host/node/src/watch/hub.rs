@@ -1,5 +1,6 @@
 //! The hub: owns the watchers of one worker thread, and delivers each applied batch to them.
 
+use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -143,8 +144,8 @@ impl Hub {
 
 /// One client's watch stream.
 pub struct WatchStream<'h> {
-    hub: &'h Hub,
-    number: u64,
+    pub(super) hub: &'h Hub,
+    pub(super) number: u64,
 }
 
 impl WatchStream<'_> {
@@ -204,7 +205,8 @@ impl WatchStream<'_> {
         }
     }
 
-    pub fn create(&self, request: &WatchRequest) {
+    /// Returns `None` if the request is rejected.
+    pub fn create(&self, request: &WatchRequest) -> Option<WatcherKey> {
         let mut state = self.hub.lock();
         if state.watchers.is_empty() {
             self.hub.feed.set_active(self.hub.number, true);
@@ -213,8 +215,9 @@ impl WatchStream<'_> {
             state.forget_recent();
         }
         let revision = self.hub.feed.revision();
-        if let Err(reason) = state.create(self.number, request, revision) {
-            state.push(self.number, WatchMessage::Rejected { revision, reason });
+        let created = state.create(self.number, request, revision);
+        if let Err(reason) = created {
+            state.push(self.number, WatchMessage::Rejected { revision, reason: reason.into() });
         }
         state.deactivate_if_empty(self.hub);
         let reached = state.revision;
@@ -226,22 +229,27 @@ impl WatchStream<'_> {
             self.hub.feed.hurry(self.hub.number);
         }
         self.hub.wake_if_lagging();
+        created.ok()
     }
 
     /// Queues a rejection of a create request, after all earlier messages.
-    pub fn reject(&self, reason: &'static str) {
+    pub fn reject(&self, reason: Cow<'static, str>) {
         let revision = self.hub.feed.revision();
         self.hub.lock().push(self.number, WatchMessage::Rejected { revision, reason });
     }
 
     /// Cancels a watcher. There is no response if it does not exist.
     pub fn cancel(&self, id: i64) {
+        self.cancel_because(id, String::new());
+    }
+
+    pub(super) fn cancel_because(&self, id: i64, reason: String) {
         let mut state = self.hub.lock();
         let Some(stream) = state.streams.get_mut(&self.number) else { return };
         let Some(watcher) = stream.watchers.remove(&id) else { return };
         state.remove(watcher);
         let revision = self.hub.feed.revision();
-        state.push(self.number, WatchMessage::Canceled { id, revision });
+        state.push(self.number, WatchMessage::Canceled { id, revision, reason });
         state.deactivate_if_empty(self.hub);
     }
 
@@ -346,7 +354,7 @@ impl State {
         number: u64,
         request: &WatchRequest,
         revision: i64,
-    ) -> Result<(), &'static str> {
+    ) -> Result<WatcherKey, &'static str> {
         if request.start_revision < 0 {
             return Err("etcdserver: mvcc: required revision has been compacted");
         }
@@ -399,7 +407,7 @@ impl State {
         } else if is_past {
             self.set_sync_state(key, SyncState::Lagging);
         }
-        Ok(())
+        Ok(key)
     }
 
     /// Changes a watcher's sync state and moves it to the matching set.

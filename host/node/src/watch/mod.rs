@@ -14,6 +14,8 @@
 //!
 //! When revisions arrive one at a time and the outbox is empty, events bypass it ([`Shortcut`]).
 //!
+//! The watcher of a live query gets no stored events. The API gives it the query's results (`live`).
+//!
 //! Invariants:
 //! - `Watcher::next` is the first revision that its stream's outbox does not cover yet. It never
 //!   decreases and moves by whole revisions, so no event is lost or repeated and no revision is
@@ -29,8 +31,8 @@
 mod catch_up;
 mod delivery;
 mod hub;
-mod intervals;
 mod large_page;
+mod live;
 mod outbox;
 mod page_cache;
 mod previous_cache;
@@ -44,7 +46,8 @@ mod watcher_index;
 
 pub use hub::{Hub, PastEvents, WatchStream};
 pub use large_page::read_page;
+pub use live::OutdatedResult;
 pub use outbox::{Shortcut, WatchMessage};
 pub use page_cache::{PageCache, ReadError};
 pub use previous_cache::PreviousCache;
-pub use watcher::WatchRequest;
+pub use watcher::{WatchRequest, WatcherKey};

@@ -1,14 +1,17 @@
 //! A stream's queue of outgoing messages.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
 use instar_apply::WatchEvent;
 use instar_env::tunable;
 use instar_metrics::metrics;
 
+use super::watcher::WatcherKey;
 use crate::limits;
 
 /// One WatchResponse.
@@ -21,11 +24,19 @@ pub enum WatchMessage {
     /// A create request was rejected.
     Rejected {
         revision: i64,
-        reason: &'static str,
+        reason: Cow<'static, str>,
     },
     Canceled {
         id: i64,
         revision: i64,
+        /// Empty if the client has cancelled the watcher.
+        reason: String,
+    },
+    /// Not a response: a module was mounted above the watcher's key, so the watcher can become a live
+    /// query.
+    Mounted {
+        watcher: WatcherKey,
+        key: Bytes,
     },
     /// Cancelled by the server, because the requested revision is compacted.
     Compacted {
@@ -58,8 +69,13 @@ impl WatchMessage {
     fn bytes(&self) -> usize {
         /// The size of a message without its events.
         const MESSAGE_BYTES: usize = 96;
-        let WatchMessage::Events { events, .. } = self else { return MESSAGE_BYTES };
-        MESSAGE_BYTES + events.iter().map(|event| event.bytes()).sum::<usize>()
+        let content = match self {
+            WatchMessage::Events { events, .. } => events.iter().map(|event| event.bytes()).sum(),
+            WatchMessage::Rejected { reason, .. } => reason.len(),
+            WatchMessage::Canceled { reason, .. } => reason.len(),
+            _ => 0,
+        };
+        MESSAGE_BYTES + content
     }
 }
 
@@ -119,6 +135,8 @@ pub struct Outbox {
     unread_bytes: usize,
     /// Queued plus unread bytes.
     waiting: Waiting,
+    /// The highest revision of a progress notification so far.
+    progress: i64,
 }
 
 impl Outbox {
@@ -136,6 +154,11 @@ impl Outbox {
     /// A full stream always has data to send, so its own client can make room by reading.
     pub fn has_room(&self) -> bool {
         self.waiting.own < self.waiting.limit()
+    }
+
+    /// The highest revision that a progress notification has reported.
+    pub fn progress(&self) -> i64 {
+        self.progress
     }
 
     /// The size limit for a response to a lagging watcher. A single revision may exceed it.
@@ -162,6 +185,9 @@ impl Outbox {
 
     pub fn push(&mut self, message: WatchMessage) {
         self.shortcut = None;
+        if let WatchMessage::Progress { revision, .. } = message {
+            self.progress = self.progress.max(revision);
+        }
         self.waiting.set(self.waiting.own + message.bytes());
         metrics().watches.pending_events.add(message.events());
         self.messages.push_back(message);

@@ -1,9 +1,9 @@
 //! Lists a hub's watchers, for the Load service.
 
+use instar_apply::End;
 use proto::instar::v1::TopRow;
 
 use super::hub::Hub;
-use super::intervals::End;
 use crate::limits;
 
 pub struct Surveyed<'a> {

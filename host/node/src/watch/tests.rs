@@ -1,5 +1,6 @@
 //! Tests the hub against a model that keeps every event and filters on demand.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -207,6 +208,7 @@ impl Reader<'_> {
                         client.received.last().map_or(client.from, |received| received.0 + 1);
                     assert!(next < compact_revision);
                 }
+                Some(WatchMessage::Mounted { .. }) => panic!("nothing is mounted"),
                 Some(WatchMessage::Rejected { reason, .. }) => panic!("{reason}"),
             }
         }
@@ -432,7 +434,9 @@ fn invalid_watch_is_rejected_with_etcds_message() {
         stream.create(&WatchRequest { id, key, range_end, start_revision, ..Default::default() });
         match stream.pop() {
             Some(WatchMessage::Created { id, revision: 3 }) => Ok(id),
-            Some(WatchMessage::Rejected { revision: 3, reason }) => Err(reason),
+            Some(WatchMessage::Rejected { revision: 3, reason: Cow::Borrowed(reason) }) => {
+                Err(reason)
+            }
             other => panic!("{other:?}"),
         }
     };
@@ -459,7 +463,11 @@ fn one_stream_cannot_exhaust_the_watcher_budget() {
         stream.create(&WatchRequest { key: key.clone(), ..Default::default() });
         match stream.pop() {
             Some(WatchMessage::Created { .. }) => true,
-            Some(WatchMessage::Rejected { reason: "etcdserver: too many requests", .. }) => false,
+            Some(WatchMessage::Rejected { reason, .. })
+                if reason.ends_with("too many requests") =>
+            {
+                false
+            }
             other => panic!("{other:?}"),
         }
     };

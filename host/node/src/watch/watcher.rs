@@ -4,9 +4,8 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_apply::WatchEvent;
-
-use super::intervals::End;
+use instar_apply::{End, WatchEvent};
+use tokio::sync::oneshot;
 
 /// Identifies a watcher within a hub.
 pub type WatcherKey = u64;
@@ -75,6 +74,8 @@ pub struct Watcher {
     no_put: bool,
     no_delete: bool,
     pub guard: Option<Arc<dyn Debug + Send + Sync>>,
+    /// Set if it watches a live query. Dropping the sender stops the query's evaluations.
+    pub live: Option<oneshot::Sender<()>>,
 }
 
 impl Watcher {
@@ -104,6 +105,7 @@ impl Watcher {
             no_put: request.no_put,
             no_delete: request.no_delete,
             guard: request.guard.clone(),
+            live: None,
         })
     }
 
@@ -135,7 +137,15 @@ impl Watcher {
     }
 
     pub fn wants(&self, event: &WatchEvent) -> bool {
-        !(event.is_delete && self.no_delete || !event.is_delete && self.no_put)
+        self.live.is_none() && !(if event.is_delete { self.no_delete } else { self.no_put })
+    }
+
+    /// Whether it becomes a live query if a module is mounted above its key.
+    pub fn may_become_live(&self) -> bool {
+        self.end.is_none()
+            && !self.no_put
+            && self.live.is_none()
+            && self.sync_state != SyncState::Compacted
     }
 
     /// The events that pass its filters. The list is shared if all do.

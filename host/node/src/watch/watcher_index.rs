@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
+use instar_apply::{End, Intervals};
 
-use super::intervals::{End, Intervals};
 use super::watcher::WatcherKey;
 
 /// Watchers indexed by what they watch: a hash map for single keys, the common case, and an

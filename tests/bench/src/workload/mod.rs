@@ -10,11 +10,13 @@ mod faults;
 mod history;
 mod kubernetes;
 mod leases;
+mod live;
 mod machines;
 mod module_setup;
 mod modules;
 mod neighbours;
 mod pods;
+mod ranges;
 mod scale;
 mod sites;
 mod sizes;
@@ -36,6 +38,7 @@ use crate::meter::{Sample, ms};
 use crate::options::Config;
 use calls::{Action, Target};
 use history::Bulk;
+use live::LiveLoad;
 use module_setup::Language;
 use modules::ModuleLoad;
 use neighbours::{Aggressor, User};
@@ -87,6 +90,8 @@ pub enum Shape {
     /// The number of modules of interface version 1.
     WithModules(usize),
     Module(ModuleLoad),
+    Live(LiveLoad),
+    Ranges,
 }
 
 #[derive(Debug)]
@@ -210,6 +215,10 @@ pub static WORKLOADS: &[Workload] = {
         on(&[1], "module-call-c", Module(ModuleLoad::Call(Language::C))),
         on(&[1], "module-call-go", Module(ModuleLoad::Call(Language::Go))),
         on(&[1], "module-call-ts", Module(ModuleLoad::Call(Language::TypeScript))),
+        on(&[1], "live-latency", Live(LiveLoad::Latency)),
+        on(&[1], "live-fanout", Live(LiveLoad::Fanout)),
+        on(&[1], "live-idle", Live(LiveLoad::Idle)),
+        on(&[1], "ranges", Ranges),
         on(&[1], "load", Load),
     ]
 };
@@ -234,7 +243,7 @@ impl Workload {
         match self.shape {
             Module(load) => !matches!(load, ModuleLoad::Policy | ModuleLoad::Counter),
             Neighbours(aggressor, _) => aggressor == Aggressor::Module,
-            Sites(..) | ReplicaWatchers => true,
+            Sites(..) | ReplicaWatchers | Live(_) => true,
             shape => matches!(shape, Scale | Browse | Switches | Prepare | WithModules(_)),
         }
     }
@@ -242,12 +251,12 @@ impl Workload {
     /// Whether it is compared with the same server without the module, instead of with etcd.
     pub fn has_baseline(&self) -> bool {
         use ModuleLoad::{Admit, React, Search};
-        matches!(self.shape, Shape::Module(Admit | React | Search))
+        matches!(self.shape, Shape::Module(Admit | React | Search) | Shape::Live(_))
     }
 
     pub fn is_scenario(&self) -> bool {
         use Shape::*;
-        matches!(self.shape, Sizes | Start | Delay | NewMember | Scale | Browse | Tools)
+        matches!(self.shape, Sizes | Start | Delay | NewMember | Scale | Browse | Tools | Ranges)
             || matches!(self.shape, Sites(..) | ReplicaWatchers | Cycles(_) | FullRate | Removal(_))
             || self.has_fault()
             || self.has_tls()
@@ -335,6 +344,7 @@ impl Workload {
             Delay => delay::run(cluster, config).await,
             Scale => scale::run(cluster, config).await,
             Browse => browse::run(cluster, config).await,
+            Ranges => ranges::run(cluster, config).await,
             Neighbours(aggressor, user) => neighbours::run(cluster, config, aggressor, user).await,
             Calls(action, group, to) => calls::timed(cluster, config, action, group, to).await,
             Load => calls::bulk(cluster, Action::Put, config.keys).await,
@@ -349,6 +359,7 @@ impl Workload {
             Prepare => machines::prepare(cluster, config.keys).await,
             WithModules(count) => modules::version_1(cluster, config, count).await,
             Module(load) => modules::run(cluster, config, load, has_modules).await,
+            Live(load) => live::run(cluster, config, load, has_modules).await,
             Sizes | Start | Tools | Tenants | Sites(..) | SlowLinks => {
                 unreachable!("they start their own clusters")
             }

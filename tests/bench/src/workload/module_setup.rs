@@ -136,6 +136,11 @@ pub fn install(
     module_command(instarctl, directory.path(), &[&install[..], &connection].concat())
 }
 
+pub fn mount(instarctl: &Path, member: Endpoint, name: &str, prefix: &str) -> Result<()> {
+    let endpoints = format!("--endpoints={member}");
+    module_command(instarctl, Path::new("."), &["configure", name, "--mount", prefix, &endpoints])
+}
+
 fn module_command(program: &Path, directory: &Path, arguments: &[&str]) -> Result<()> {
     // A relative path would be resolved in `directory`.
     let missing = || format!("{} is missing; `cargo xtask bench` builds it", program.display());

@@ -122,7 +122,7 @@ pub async fn activate(
     api.call::<pb::Modules>(ACTIVATE, &request).await.map(drop)
 }
 
-async fn successful_runs(cluster: &Cluster, name: &str) -> Result<u64> {
+pub async fn successful_runs(cluster: &Cluster, name: &str) -> Result<u64> {
     let api = cluster.connect().await?;
     // A linearizable read waits until the member has applied all acknowledged writes.
     api.revision().await?;

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -82,12 +83,26 @@ pub async fn add_puts_at_rate(
     keys: u64,
     puts_per_s: u64,
 ) -> Result<()> {
+    let put = move |number: u64, due_ns: u64| {
+        (key(number % keys), [&due_ns.to_be_bytes(), &VALUE[size_of::<u64>()..]].concat())
+    };
+    add_custom_puts(load, cluster, config, puts_per_s, put).await
+}
+
+/// The same for any keys and values. `key_value` gets the number of a put and its due time.
+pub async fn add_custom_puts(
+    load: &mut Load,
+    cluster: &Cluster,
+    config: &Config,
+    puts_per_s: u64,
+    key_value: impl Fn(u64, u64) -> (Bytes, Vec<u8>) + Copy + 'static,
+) -> Result<()> {
     let may_skip = config.is_quick || config.is_host_busy;
     for client in load.connect(&[cluster.leader()], Group::ONE).await? {
         let (shared, method, mut sent) = (client.shared.clone(), client.api.method(grpc::PUT)?, 0);
         let put = move |due_ns: u64| {
-            let value = [&due_ns.to_be_bytes(), &VALUE[size_of::<u64>()..]].concat();
-            let request = framed(&message::put(key(sent % keys), value));
+            let (key, value) = key_value(sent, due_ns);
+            let request = framed(&message::put(key, value));
             let (client, mut method) = (client.clone(), method.clone());
             sent += 1;
             async move {

@@ -65,6 +65,8 @@ const SCENARIOS: &[Scenario] = scenarios![
     scenarios::undo_of_a_revision: None,
     scenarios::undo_of_a_prefix: None,
     scenarios::undo_of_all_keys: None,
+    scenarios::live_queries: None,
+    modules::undo_under_standard_modules: None,
     scenarios::permissions: Some(Feature::Authentication),
     scenarios::tenant_limits_and_deletion: Some(Feature::Tenant),
     modules::leases_through_calls: Some(Feature::Module),
@@ -144,6 +146,8 @@ async fn modules_work_with_tenants_and_undo(ctx: TestContext) -> Result<Verdict>
     modules::leases_through_reactions(world).await?;
     scenarios::undo_of_a_revision(world).await?;
     scenarios::undo_of_a_prefix(world).await?;
+    scenarios::live_queries(world).await?;
+    modules::undo_under_standard_modules(world).await?;
     world.check().await.map(|()| Verdict::Passed)
 }
 

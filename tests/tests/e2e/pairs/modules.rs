@@ -14,7 +14,10 @@ async fn status(world: &World) -> Result<Value> {
 
 /// The two ways to call a procedure.
 fn calls(procedure: &str, lease: &str) -> [String; 2] {
-    [format!("module call directory {procedure} {lease}"), format!("put /rpc/{procedure} {lease}")]
+    [
+        format!("module call directory {procedure} {lease}"),
+        format!("put /rpc/directory/{procedure} {lease}"),
+    ]
 }
 
 pub async fn leases_through_calls(world: &mut World) -> Result<()> {
@@ -115,6 +118,31 @@ pub async fn rollback(world: &mut World) -> Result<()> {
         root.succeeds(command).await?;
     }
     ensure!(chosen().await?[0] == second[0], "a new upload was not activated");
+    Ok(())
+}
+
+/// The state before the mistake is at the quota, and the journal must keep its record of the mistake.
+pub async fn undo_under_standard_modules(world: &mut World) -> Result<()> {
+    let World { app, root, directory, .. } = &*world;
+    fs::write(directory.join("audit.yaml"), "publish: /journal/")?;
+    fs::write(directory.join("quota.yaml"), "quotas: [{prefix: /app/limited/, max_keys: 2}]")?;
+    root.succeeds("module install audit --grant=/app/limited/,/journal/ --config=audit.yaml")
+        .await?;
+    root.succeeds("module install quota --grant=/app/limited/ --config=quota.yaml").await?;
+    for batch_keys in [1, 128] {
+        for command in ["put /app/limited/a 1", "put /app/limited/b 1"] {
+            app.succeeds(command).await?;
+        }
+        let (before, revision) = (world.values("/app/limited/").await?, world.revision().await?);
+        for command in ["del /app/limited/a", "put /app/limited/c 1"] {
+            app.succeeds(command).await?;
+        }
+        let records = world.values("/journal/").await?;
+        let undo = format!("undo --yes --prefix=/ --to-rev={revision} --max-txn-ops={batch_keys}");
+        let printed = root.succeeds(&undo).await?;
+        ensure!(world.values("/app/limited/").await? == before, "{printed}");
+        ensure!(world.values("/journal/").await?.starts_with(&records), "{printed}");
+    }
     Ok(())
 }
 

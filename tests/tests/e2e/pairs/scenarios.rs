@@ -1,9 +1,14 @@
 //! The main cases of all features but modules. Each must hold under any other feature.
 
 use anyhow::{Context, Result, ensure};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use tests::wait::eventually;
 
 use super::world::{Feature, World, archive_url, grant, has, renew};
+use crate::live_queries::random::{random_reads, random_write};
+use crate::live_queries::script;
+use crate::live_queries::watcher::Watcher;
 
 pub async fn leases_and_locks(world: &mut World) -> Result<()> {
     let app = &world.app;
@@ -74,6 +79,43 @@ pub async fn undo_of_all_keys(world: &mut World) -> Result<()> {
     world.app.succeeds("put /app/users/a bob").await?;
     world.app.succeeds(&format!("undo --yes --rev {}", world.revision().await?)).await?;
     ensure!(world.values("/app/users/").await?.len() == 1, "the put was not undone");
+    Ok(())
+}
+
+pub async fn live_queries(world: &mut World) -> Result<()> {
+    const PREFIX: &str = "/app/live/";
+    std::fs::write(world.directory.join("probe.wasm"), ::modules::PROBE)?;
+    world
+        .root
+        .succeeds(&format!("module deploy probe.wasm --grant={PREFIX} --mount=/rpc/probe/"))
+        .await?;
+    let (client, seed) = (world.app_client().await?, rand::random());
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut watchers = Vec::new();
+    for _ in 0..8 {
+        watchers.push(Watcher::open(&client, &script(&random_reads(&mut random, PREFIX))).await?);
+    }
+    for round in 0..10 {
+        let revision = world.revision().await?;
+        for _ in 0..5 {
+            let (key, value) = random_write(&mut random, PREFIX);
+            client.put(&key, &value).await?;
+        }
+        if round % 5 == 4 {
+            world
+                .app
+                .succeeds(&format!("undo --yes --to-rev={revision} --prefix={PREFIX}"))
+                .await?;
+        }
+        for watcher in &watchers {
+            watcher.is_current(&client).await.with_context(|| format!("seed {seed}"))?;
+        }
+    }
+    if world.has(Feature::Tenant) {
+        world.root.succeeds("tenant set app --max-watchers 9").await?;
+        let key = script(&serde_json::json!([{"op": "random", "length": 20_000}]));
+        Watcher::open(&client, &key).await?.ends_with("tenant has too many live queries").await?;
+    }
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use tests::client::Client;
 use tests::cluster::{Cluster, ClusterSpec, Program};
 use tests::ctl::{Ctl, ROOT, text};
 
@@ -101,7 +102,7 @@ impl World {
         }
         if world.has(Feature::Module) {
             fs::write(directory.join("directory.wasm"), ::modules::DIRECTORY)?;
-            let flags = "--grant=/app/,/claims/,/derived/ --mount=/rpc/ --allow-role=app --allow-role=other";
+            let flags = "--grant=/app/,/claims/,/derived/ --mount=/rpc/directory/ --allow-role=app --allow-role=other";
             world.root.succeeds(&format!("module deploy directory.wasm {flags}")).await?;
         }
         if world.has_users() {
@@ -181,6 +182,12 @@ impl World {
         Ctl::instarctl()?.restore(&self.cluster, &backup, &[]).await?;
         self.cluster.start_all().await?;
         self.connect()
+    }
+
+    /// A connection of the application.
+    pub async fn app_client(&self) -> Result<Client> {
+        let client = self.cluster.client(0);
+        Ok(if self.has_users() { client.as_user("app", "app").await? } else { client })
     }
 
     pub async fn revision(&self) -> Result<i64> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use instar_apply::{Mount, Via, Wait, Waiters};
+use instar_apply::{Evaluation, LiveQuery, Mount, Via, Wait, Waiters};
 use instar_node::scheduler::Slot;
 use instar_runtime::Telemetry;
 use proto::instar::kv;
@@ -51,6 +51,19 @@ impl ProcedureBackend for NodeBackend {
     ) -> Result<QueryModuleResponse, RequestError> {
         self.check_service()?;
         procedure::query(&self.shared, &self.module_pool, slot, query, identity, via).await
+    }
+
+    async fn evaluate(
+        &self,
+        query: Arc<LiveQuery>,
+        slot: Slot,
+    ) -> Result<Evaluation, RequestError> {
+        self.check_service()?;
+        procedure::evaluate(&self.shared, &self.module_pool, slot, query).await
+    }
+
+    fn latest_index(&self) -> u64 {
+        self.shared.views.latest().applied_state().applied_index()
     }
 
     async fn would_wait(

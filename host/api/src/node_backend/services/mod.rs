@@ -21,8 +21,10 @@ impl Backend for NodeBackend {
         // Separate tasks, so that waking one does not poll the others.
         let for_leases = self.clone();
         let for_watches = self.clone();
+        let for_mounts = self.clone();
         tokio::spawn(panics::lasting(async move { for_leases.leases.run().await }));
         tokio::spawn(panics::lasting(async move { for_watches.watches.run(&*for_watches).await }));
+        tokio::spawn(panics::lasting(async move { for_mounts.announce_mounts().await }));
         self.handle.run().await;
     }
 }

@@ -17,7 +17,12 @@ pub enum End {
 }
 
 impl End {
-    fn is_after(&self, key: &[u8]) -> bool {
+    /// The end of a range whose empty end means unbounded.
+    pub(crate) fn of(end: &[u8]) -> End {
+        if end.is_empty() { End::Never } else { End::Before(Bytes::copy_from_slice(end)) }
+    }
+
+    pub(crate) fn is_after(&self, key: &[u8]) -> bool {
         match self {
             End::Before(end) => end.as_ref() > key,
             End::Never => true,
@@ -54,6 +59,10 @@ impl<T> Default for Intervals<T> {
 }
 
 impl<T: Ord + Copy> Intervals<T> {
+    pub fn is_empty(&self) -> bool {
+        self.root.is_none()
+    }
+
     pub fn insert(&mut self, start: &Bytes, end: &End, member: T) {
         if let Some(node) = find(&mut self.root, start, end) {
             node.members.insert(member);
