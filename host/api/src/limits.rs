@@ -189,5 +189,7 @@ pub const LIVE_QUERY_EVALUATIONS: usize = MODULE_QUERIES;
 pub const LIVE_QUERY_CREATION: Duration = Duration::from_secs(1);
 /// The pause after this member could not run an evaluation.
 pub const LIVE_QUERY_RETRY: Duration = Duration::from_millis(200);
-/// How often a live query that reads the wall clock runs again.
+/// How often a live query that depends on the time runs again.
 pub const LIVE_QUERY_CLOCK_INTERVAL: Duration = Duration::from_secs(1);
+/// How far ahead the time is in the run that finds out whether a live query depends on the time.
+pub const LIVE_QUERY_TIME_AHEAD: Duration = Duration::from_secs(366 * 24 * 60 * 60);

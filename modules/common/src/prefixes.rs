@@ -13,17 +13,25 @@ pub struct Prefix {
     prefix: String,
     /// Whether all keys under it must be granted. Otherwise some are enough.
     whole: bool,
+    /// Whether all keys under it are the module's own. `instarctl undo` leaves those alone.
+    written: bool,
 }
 
 impl Prefix {
     /// The prefix of the entry at position `at` of a list of rules.
     pub fn of_rule(list: &str, at: usize, prefix: &str) -> Prefix {
-        Prefix { setting: format!("{list}[{at}].prefix"), prefix: prefix.to_owned(), whole: false }
+        let setting = format!("{list}[{at}].prefix");
+        Prefix { setting, prefix: prefix.to_owned(), whole: false, written: false }
     }
 
     /// A prefix under which the module writes.
     pub fn written(setting: &str, prefix: &str) -> Prefix {
-        Prefix { setting: setting.to_owned(), prefix: prefix.to_owned(), whole: true }
+        Prefix {
+            setting: setting.to_owned(),
+            prefix: prefix.to_owned(),
+            whole: true,
+            written: true,
+        }
     }
 }
 

@@ -7,12 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use instar_config::limits::MODULE_PREVIEW_CHANGES;
+use proto::after_prefix;
 use proto::instar::v1 as pb;
 use tonic::Code;
 
 use super::change::{Change, Changes};
 use crate::client::Client;
 use crate::commands::rpc;
+use crate::commands::support::past_events::Span;
 use crate::failure::{Cause, Failure};
 
 /// The modules that are granted keys of the undo, by name.
@@ -41,8 +43,12 @@ pub async fn has_modules(client: &Client) -> Result<bool, Failure> {
 }
 
 impl Derived {
-    /// Reads `changes` to their end.
-    pub async fn of(client: &Client, changes: &mut Changes) -> Result<Self, Failure> {
+    /// Reads `changes` to their end. `spans` are the keys that the user has selected.
+    pub async fn of(
+        client: &Client,
+        changes: &mut Changes,
+        spans: &[Span],
+    ) -> Result<Self, Failure> {
         let mut derived = Self::default();
         while let Some(batch) = changes.batch(MODULE_PREVIEW_CHANGES)? {
             let change = |Change { key, value, lease, .. }| pb::preview_reactions_request::Change {
@@ -61,7 +67,9 @@ impl Derived {
             for module in modules {
                 let reaction = derived.0.entry(module.name).or_default();
                 reaction.keys.extend(module.keys);
-                reaction.prefixes.extend(module.prefixes);
+                // A user who selects nothing else means the module's own keys.
+                let is_selected = |prefix: &Bytes| spans.iter().all(|span| is_under(span, prefix));
+                reaction.prefixes.extend(module.prefixes.into_iter().filter(|it| !is_selected(it)));
                 reaction.is_incomplete |= module.is_incomplete;
             }
         }
@@ -75,4 +83,8 @@ impl Derived {
         };
         self.0.iter().find(|(_, it)| derives(it)).map(|(name, _)| name.as_str())
     }
+}
+
+fn is_under((start, end): &Span, prefix: &[u8]) -> bool {
+    start.starts_with(prefix) && (end.starts_with(prefix) || *end == after_prefix(prefix))
 }

@@ -69,7 +69,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     };
     let mut plan = Plan::new(&client, &mut report, batch_keys, wanted).await?;
     make_plan(&invocation, &mode, &spans, &mut plan).await.map_err(explain)?;
-    let (changes, transactions) = plan.finish().await?;
+    let (changes, transactions) = plan.finish(&spans).await?;
     report.planned(transactions)?;
     if is_dry_run {
         return Ok(());

@@ -11,6 +11,7 @@ use super::derived::{self, Derived};
 use super::report::{Report, Skip};
 use crate::client::Client;
 use crate::commands::rpc;
+use crate::commands::support::past_events::Span;
 use crate::commands::support::spool::Spool;
 use crate::failure::Failure;
 
@@ -109,8 +110,12 @@ impl<'a> Plan<'a> {
 
     /// Decides the changes that have waited. Those that are not written are previewed too, so that no key
     /// which is derived from them is restored.
-    async fn leave_out_derived(&mut self, mut undecided: Changes) -> Result<(), Failure> {
-        let derived = Derived::of(self.client, &mut undecided).await?;
+    async fn leave_out_derived(
+        &mut self,
+        mut undecided: Changes,
+        spans: &[Span],
+    ) -> Result<(), Failure> {
+        let derived = Derived::of(self.client, &mut undecided, spans).await?;
         undecided.rewind()?;
         while let Some(batch) = undecided.batch(self.batch_keys)? {
             for change in batch {
@@ -138,9 +143,9 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the changes, and the number of transactions that they take.
-    pub async fn finish(mut self) -> Result<(Changes, u64), Failure> {
+    pub async fn finish(mut self, spans: &[Span]) -> Result<(Changes, u64), Failure> {
         if let Some(undecided) = self.undecided.take() {
-            self.leave_out_derived(undecided.finish()?).await?;
+            self.leave_out_derived(undecided.finish()?, spans).await?;
         }
         let mut changes = self.changes.finish()?;
         let transactions = changes.count_batches(self.batch_keys)?;

@@ -1,6 +1,7 @@
 //! The requests for state machines and modules.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use instar_apply::{Evaluation, LiveQuery, Mount, Via, Wait, Waiters};
 use instar_node::scheduler::Slot;
@@ -49,10 +50,12 @@ pub trait ProcedureBackend: KvBackend {
         slot: Slot,
     ) -> impl Future<Output = Result<QueryModuleResponse, RequestError>> + Send;
 
-    /// Authorises a live query and runs it once, on this member's latest state.
+    /// Authorises a live query and runs it once, on this member's latest state. The query's replicated
+    /// time is `ahead` of the real one.
     fn evaluate(
         &self,
         query: Arc<LiveQuery>,
+        ahead: Duration,
         slot: Slot,
     ) -> impl Future<Output = Result<Evaluation, RequestError>> + Send;
 
@@ -81,4 +84,7 @@ pub trait ProcedureBackend: KvBackend {
 
     /// The mount that a key lies under. Called for every put and get, so it must be cheap.
     fn mount_of(&self, key: &[u8]) -> Option<Mount>;
+
+    /// The mount that a key lay under a short while ago, where puts are still rejected.
+    fn former_mount_of(&self, key: &[u8]) -> Option<Mount>;
 }

@@ -1,6 +1,7 @@
 //! Calls and queries of a module's procedures.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use instar_apply::{Evaluation, Handle, ID_MARK, LiveQuery, MachineDigest, ModuleQuery, Via, Wait};
 use instar_node::scheduler::Slot;
@@ -63,10 +64,11 @@ pub async fn evaluate(
     pool: &QueryPool,
     slot: Slot,
     query: Arc<LiveQuery>,
+    ahead: Duration,
 ) -> Result<Evaluation, RequestError> {
     upgrade::require(shared, |rules| rules.modules.has_version_2(), "module queries")?;
     let (views, machines, live) = (shared.views.clone(), shared.machines.clone(), query.clone());
-    let time_ms = shared.node.raft.time_ms();
+    let time_ms = shared.node.raft.time_ms().saturating_add(ahead.as_millis() as u64);
     let evaluation = pool.run_charged(slot, move |_| {
         instar_apply::evaluate_live_query(&views.latest(), &machines, &live, time_ms)
     });

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
-use instar_apply::{Mount, WatchEvent};
+use instar_apply::WatchEvent;
 use instar_env::panics;
 use instar_metrics::metrics;
 use instar_node::watch::{Shortcut, WatchMessage, WatchRequest, WatchStream};
@@ -32,7 +32,7 @@ use crate::grpc::method::{Method, WATCH};
 use crate::grpc::status::{Code, Status};
 use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::{Frame, ResponseHeader, field_bytes, number_bytes, put_number, put_prefix};
-use crate::identity::{self, Caller, Principal};
+use crate::identity::{self, Caller};
 
 /// The ID reported for a watcher that was not created (etcd's InvalidWatchID).
 const NO_WATCHER: i64 = -1;
@@ -298,45 +298,57 @@ fn watch_request(create: pb::WatchCreateRequest) -> WatchRequest {
     }
 }
 
-/// Checks that the caller may create the watcher, applies its limits, and records the request. `mount`
-/// is set for a live query.
-async fn check<C: WatchBackend>(
+/// Creates a watcher or rejects the request, and records the request.
+async fn create<C: WatchBackend + ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     stream: &WatchStream<'_>,
-    request: &mut WatchRequest,
-    mount: Option<&Mount>,
+    live: &LiveQueries<'_, C>,
+    mut request: WatchRequest,
     mut message: Bytes,
-) -> Result<Principal, Status> {
-    // The watch hub rejects a negative revision.
-    if request.start_revision < 0 {
-        return Ok(Principal::default());
-    }
+) {
     let started = std::time::Instant::now();
+    let mount = live::mount_of(service, &request);
     let mut key = if request.key.is_empty() { FIRST_KEY } else { request.key.clone() };
-    if let Some(mount) = mount {
+    if let Some(mount) = &mount {
         // As for a get, the query's argument needs no permission, and stays out of the logs.
         key = key.slice_ref(mount::without_options(&key, mount));
         let create = pb::WatchCreateRequest { key: key.clone(), ..Default::default() };
         let request_union = Some(RequestUnion::CreateRequest(create));
         message = pb::WatchRequest { request_union }.encode_to_vec().into();
+    } else if request.start_revision < 0 {
+        // The watch hub rejects a negative revision.
+        stream.create(&request);
+        return;
     }
     let keys = KeyRange { key, range_end: request.range_end.clone() };
-    let checked = match identity::require(service, caller, Right::Read(keys)).await {
-        Ok(principal) => admission::admit_watcher(caller, &principal, request)
-            .map(|()| principal)
-            .map_err(Status::from),
-        Err(status) => Err(status),
+    let checked =
+        identity::require(service, caller, Right::Read(keys)).await.and_then(|principal| {
+            admission::admit_watcher(caller, &principal, &mut request)?;
+            Ok(principal)
+        });
+    stream.set_owner(caller.known_source().row(accounting::method_name(WATCH)));
+    // A module may have been mounted during the check.
+    let error = match (checked, mount.or_else(|| live::mount_of(service, &request))) {
+        (Ok(principal), Some(mount)) => {
+            let created = live.create(request, mount, principal).await;
+            created.err().inspect(|status| stream.reject(status.to_string().into()))
+        }
+        (Ok(_), None) => {
+            stream.create(&request);
+            None
+        }
+        (Err(status), _) => {
+            stream.reject(reason(&status).into());
+            Some(status)
+        }
     };
     caller.account.received(message);
-    let error = checked.as_ref().err();
-    let took = started.elapsed();
+    let (error, took) = (error.as_ref(), started.elapsed());
     let ended = Ended { method: Method::Watch, path: WATCH, error, sent_bytes: 0, started, took };
     accounting::record(service, caller, &ended);
     // The stream lives long, and must not keep the buffer of a request.
     caller.account.received(Bytes::new());
-    stream.set_owner(caller.known_source().row(accounting::method_name(WATCH)));
-    checked
 }
 
 /// Why a watcher is not created, in the form that etcd's clients match on. For the first two they
@@ -368,17 +380,8 @@ async fn handle<C: WatchBackend + ProcedureBackend>(
     message: Bytes,
 ) {
     match request.request_union {
-        Some(RequestUnion::CreateRequest(create)) => {
-            let mut request = watch_request(create);
-            let mount = live::mount_of(service, &request);
-            let checked =
-                check(service, caller, stream, &mut request, mount.as_ref(), message).await;
-            // A module may have been mounted during the check.
-            match (checked, mount.or_else(|| live::mount_of(service, &request))) {
-                (Ok(principal), Some(mount)) => live.create(request, mount, principal).await,
-                (Ok(_), None) => _ = stream.create(&request),
-                (Err(status), _) => stream.reject(reason(&status).into()),
-            }
+        Some(RequestUnion::CreateRequest(request)) => {
+            create(service, caller, stream, live, watch_request(request), message).await;
         }
         Some(RequestUnion::CancelRequest(cancel)) => stream.cancel(cancel.watch_id),
         Some(RequestUnion::ProgressRequest(_)) => live.report_progress(ProgressKind::Requested),

@@ -558,7 +558,12 @@ impl ProcedureBackend for Fake {
         unsupported()
     }
 
-    async fn evaluate(&self, _: Arc<LiveQuery>, _: Slot) -> Result<Evaluation, RequestError> {
+    async fn evaluate(
+        &self,
+        _: Arc<LiveQuery>,
+        _: std::time::Duration,
+        _: Slot,
+    ) -> Result<Evaluation, RequestError> {
         unsupported()
     }
 
@@ -586,6 +591,10 @@ impl ProcedureBackend for Fake {
 
     fn waiters(&self) -> &Waiters {
         &self.waiters
+    }
+
+    fn former_mount_of(&self, _: &[u8]) -> Option<Mount> {
+        None
     }
 
     fn mount_of(&self, _: &[u8]) -> Option<Mount> {

@@ -117,21 +117,18 @@ impl Preview<'_> {
             }
         }
         found.prefixes = self.own_prefixes(module)?;
-        found.prefixes.retain(|prefix| {
-            found.keys.iter().any(|key| key.starts_with(prefix))
-                && changes.iter().any(|it| !it.key.starts_with(prefix))
-        });
+        found.prefixes.retain(|prefix| found.keys.iter().any(|key| key.starts_with(prefix)));
         Ok(found)
     }
 
-    /// The prefixes of which the module needs every key. A journal, for example, never writes a key twice,
+    /// The prefixes that the module declares as its own. A journal, for example, never writes a key twice,
     /// so the keys that it would write now do not show which ones it has written before.
     fn own_prefixes(&self, module: &ActiveModule) -> Result<Vec<Bytes>, QueryError> {
         let (view, registry, fuel) = (self.view, self.registry, MODULE_HOST_QUERY_FUEL);
         let declared: Vec<Prefix> =
             ask(view, registry, &module.code, &module.prefixes, PREFIXES_QUERY, 0, fuel)?
                 .unwrap_or_default();
-        Ok(declared.into_iter().filter(|it| it.whole).map(|it| it.prefix.into()).collect())
+        Ok(declared.into_iter().filter(|it| it.written).map(|it| it.prefix.into()).collect())
     }
 
     fn event(&self, Change { key, value, lease }: &Change) -> Result<TouchedKey, QueryError> {

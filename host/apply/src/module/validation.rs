@@ -38,7 +38,10 @@ pub(super) struct Prefix {
     pub prefix: String,
     /// Whether the module needs all keys under it. Otherwise some are enough.
     #[serde(default)]
-    pub whole: bool,
+    whole: bool,
+    /// Whether all keys under it are the module's own.
+    #[serde(default)]
+    pub written: bool,
 }
 
 /// The settings to check.
@@ -98,7 +101,7 @@ pub fn check_module_settings(
 }
 
 fn check_prefix(module: &str, needed: &Prefix, grants: &[Bytes]) -> Result<(), Rejection> {
-    let Prefix { setting, prefix, whole } = needed;
+    let Prefix { setting, prefix, whole, .. } = needed;
     let suffices = |grant: &Bytes| {
         prefix.as_bytes().starts_with(grant) || (!whole && grant.starts_with(prefix.as_bytes()))
     };

@@ -96,6 +96,12 @@ impl Tenant {
         self.or_refuse(self.watchers.take(1 + key_bytes / limits::TENANT_WATCHER_BYTES), "watchers")
     }
 
+    /// Counts further watchers for the size of a live query. `None` unless all of them fit.
+    pub fn watch_more(&self, count: usize) -> Option<Permit> {
+        let permit = self.watchers.take(count);
+        self.or_refuse(permit.filter(|_| self.watchers.used() <= self.watchers.limit()), "watchers")
+    }
+
     /// Records for the operator that a request was refused at this limit.
     pub fn note_refusal(&self, limit: &'static str) {
         let label = if self.is_named_in_metrics { &self.name[..] } else { "" };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 
-use super::calls::{self, Action, Target};
+use super::calls::{self, Action, SETTLE_TIME, Target};
 use super::module_setup::{self, COUNTER_KEY, COUNTER_PREFIX};
 use super::modules::successful_runs;
 use super::{HUNDRED, THOUSAND, watches};
@@ -46,6 +46,8 @@ pub async fn run(
         LiveLoad::Fanout => deliveries(cluster, config, THOUSAND, 20, is_live).await,
         LiveLoad::Idle => {
             let _stream = if is_live { Some(idle_queries(cluster).await?) } else { None };
+            // Each query runs once more when it has been quiet for a second.
+            tokio::time::sleep(2 * SETTLE_TIME).await;
             calls::timed(cluster, config, Action::Put, HUNDRED, Target::All).await
         }
     }

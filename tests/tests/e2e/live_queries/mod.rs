@@ -100,7 +100,7 @@ async fn only_changes_of_the_read_set_run_the_query(ctx: TestContext) -> Result<
         [script(&first_two), script(&many_rows)].into_iter().chain(vec![get("/p/a"); WATCHERS])
     {
         // Any start revision gets the current result.
-        let start_revision = [0, 1, i64::MAX][watchers.len() % 3];
+        let start_revision = [0, 1, i64::MAX, -5][watchers.len() % 4];
         watchers.push(Watcher::resume(&cluster.client(0), &key, start_revision).await?);
     }
     let all_are_current = async || {
@@ -127,9 +127,9 @@ async fn only_changes_of_the_read_set_run_the_query(ctx: TestContext) -> Result<
         watchers[0].is_current(&client).await?;
     }
     all_are_current().await?;
-    // A read set that has changed is evaluated once more, which may happen this late.
+    // A query that is quiet for a second runs once more, to see whether it depends on the time.
     let runs = evaluations(&cluster).await? - before;
-    ensure!((10.0..=13.0).contains(&runs), "{runs} evaluations for 10 changes");
+    ensure!((10.0..=26.0).contains(&runs), "{runs} evaluations for 10 changes");
     let entries = client.status().await?.raft_index - index;
     ensure!(entries < 60, "{entries} entries for 50 puts");
     ensure!(watchers[0].stream.log(|log| log.events(7)) == 0, "a prefix sees results");
@@ -141,9 +141,12 @@ async fn only_changes_of_the_read_set_run_the_query(ctx: TestContext) -> Result<
     client.put("/p/a", "later").await?;
     watchers[WATCHERS].is_current(&client).await?;
     let clock = Watcher::open(&client, &script(&json!([{"op": "wall_time"}]))).await?;
-    clock.stream.wait("a later time", |log| log.events(0) >= 2).await?;
-    has_live_queries(&cluster, WATCHERS as f64 + 3.0).await?;
-    drop((watchers, clock));
+    let moment = Watcher::open(&client, &script(&json!([{"op": "moment"}]))).await?;
+    for watcher in [&clock, &moment] {
+        watcher.stream.wait("later times", |log| log.events(0) >= 3).await?;
+    }
+    has_live_queries(&cluster, WATCHERS as f64 + 4.0).await?;
+    drop((watchers, clock, moment));
     has_live_queries(&cluster, 0.0).await?;
     Ok(Verdict::Passed)
 }
@@ -184,6 +187,7 @@ async fn watch_ends_with_its_reason(ctx: TestContext) -> Result<Verdict> {
         for watcher in &watchers {
             watcher.ends_with(reason).await?;
         }
+        Watcher::open(&client, &config).await?.ends_with(reason).await?;
         client.put("/k", "v").await?;
         watchers[0].stream.wait("the stream's other watcher", |log| log.events(7) == 1).await?;
         has_live_queries(&cluster, 0.0).await?;

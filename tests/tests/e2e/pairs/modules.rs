@@ -139,9 +139,12 @@ pub async fn undo_under_standard_modules(world: &mut World) -> Result<()> {
         }
         let records = world.values("/journal/").await?;
         let undo = format!("undo --yes --prefix=/ --to-rev={revision} --max-txn-ops={batch_keys}");
-        let printed = root.succeeds(&undo).await?;
-        ensure!(world.values("/app/limited/").await? == before, "{printed}");
-        ensure!(world.values("/journal/").await?.starts_with(&records), "{printed}");
+        // The second run finds only the journal changed.
+        for _ in 0..2 {
+            let printed = root.succeeds(&undo).await?;
+            ensure!(world.values("/app/limited/").await? == before, "{printed}");
+            ensure!(world.values("/journal/").await?.starts_with(&records), "{printed}");
+        }
     }
     Ok(())
 }

@@ -112,7 +112,7 @@ pub async fn live_queries(world: &mut World) -> Result<()> {
         }
     }
     if world.has(Feature::Tenant) {
-        world.root.succeeds("tenant set app --max-watchers 9").await?;
+        world.root.succeeds("tenant set app --max-watchers 12").await?;
         let key = script(&serde_json::json!([{"op": "random", "length": 20_000}]));
         Watcher::open(&client, &key).await?.ends_with("tenant has too many live queries").await?;
     }

@@ -1,6 +1,7 @@
 //! The requests for state machines and modules.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use instar_apply::{Evaluation, LiveQuery, Mount, Via, Wait, Waiters};
 use instar_node::scheduler::Slot;
@@ -56,10 +57,11 @@ impl ProcedureBackend for NodeBackend {
     async fn evaluate(
         &self,
         query: Arc<LiveQuery>,
+        ahead: Duration,
         slot: Slot,
     ) -> Result<Evaluation, RequestError> {
         self.check_service()?;
-        procedure::evaluate(&self.shared, &self.module_pool, slot, query).await
+        procedure::evaluate(&self.shared, &self.module_pool, slot, query, ahead).await
     }
 
     fn latest_index(&self) -> u64 {
@@ -92,5 +94,12 @@ impl ProcedureBackend for NodeBackend {
 
     fn mount_of(&self, key: &[u8]) -> Option<Mount> {
         self.shared.node.mounts.load().find(key).cloned()
+    }
+
+    fn former_mount_of(&self, key: &[u8]) -> Option<Mount> {
+        let (view, now_ms) = (self.shared.views.latest(), self.shared.node.raft.time_ms());
+        // Damage takes the member out of service, which ends the stream.
+        let found = instar_apply::former_mount_of(&*view, key, now_ms);
+        found.map_err(|error| self.shared.storage_error(&error)).ok()?
     }
 }

@@ -39,13 +39,17 @@ use crate::grpc::status::Status;
 use crate::identity::{self, Caller, Principal};
 use crate::limits;
 
-/// The mount whose query a request watches. `None` for an ordinary watch.
+/// The mount whose query a request watches. `None` for an ordinary watch. A former mount counts, so
+/// that a client which watches again learns why its watch has ended.
 pub(super) fn mount_of<C: ProcedureBackend>(
     service: &Service<C>,
     request: &WatchRequest,
 ) -> Option<Mount> {
-    let is_live = request.range_end.is_empty() && !request.no_put && request.start_revision >= 0;
-    if is_live { service.backend.mount_of(&request.key) } else { None }
+    if !request.range_end.is_empty() || request.no_put {
+        return None;
+    }
+    let backend = &service.backend;
+    backend.mount_of(&request.key).or_else(|| backend.former_mount_of(&request.key))
 }
 
 /// The live queries of one stream. Until there is one, this allocates nothing.
@@ -134,33 +138,29 @@ impl<'a, C: ProcedureBackend> LiveQueries<'a, C> {
         }
     }
 
-    /// Creates the watcher of a live query, or rejects the request.
-    pub(super) async fn create(&self, request: WatchRequest, mount: Mount, principal: Principal) {
-        let (watcher, first) = match self.prepare(&request.key, mount, principal).await {
-            Ok(prepared) => prepared,
-            Err(status) => return self.stream.reject(status.to_string().into()),
-        };
+    /// Creates the watcher of a live query.
+    ///
+    /// etcd's Go client reports why a watcher was not created, but not why one was cancelled. So the
+    /// query runs once before the watcher is created, unless that would hold up the stream's requests.
+    pub(super) async fn create(
+        &self,
+        request: WatchRequest,
+        mount: Mount,
+        principal: Principal,
+    ) -> Result<(), Status> {
+        let context = self.with_running(|running| running.context.clone());
+        let watcher = LiveWatcher::new(context, &request.key, mount, principal)?;
+        let mut first = None;
+        if self.service.backend.raft_status().leader != 0 {
+            first =
+                timeout(limits::LIVE_QUERY_CREATION, watcher.evaluate()).await.ok().transpose()?;
+        }
+        first.iter().try_for_each(|first| watcher.check_size(first))?;
         let request = WatchRequest { key: watcher.name(), start_revision: 0, ..request };
         if let Some(number) = self.stream.create(&request) {
             self.start(number, watcher, first);
         }
-    }
-
-    /// etcd's Go client reports why a watcher was not created, but not why one was cancelled. So the
-    /// query runs once before the watcher is created, unless that would hold up the stream's requests.
-    async fn prepare(
-        &self,
-        key: &Bytes,
-        mount: Mount,
-        principal: Principal,
-    ) -> Result<(LiveWatcher<'a, C>, Option<Evaluation>), Status> {
-        let context = self.with_running(|running| running.context.clone());
-        let watcher = LiveWatcher::new(context, key, mount, principal)?;
-        if self.service.backend.raft_status().leader == 0 {
-            return Ok((watcher, None));
-        }
-        let first = timeout(limits::LIVE_QUERY_CREATION, watcher.evaluate()).await;
-        Ok((watcher, first.ok().transpose()?))
+        Ok(())
     }
 
     /// Makes an ordinary watcher a live query, because a module was mounted above its key.

@@ -9,9 +9,10 @@
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use instar_apply::{Evaluation, Fingerprint, LiveQuery, Mount, ReadSet, Subscription};
+use instar_apply::{Evaluation, Fingerprint, Mount, ReadSet, Subscription};
 use instar_config::logging;
 use instar_metrics::metrics;
 use instar_node::load::{Account, Stage};
@@ -114,7 +115,7 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
         Ok(LiveWatcher { context, shared, principal, is_caught_up, sent, _permits })
     }
 
-    /// See [`LiveQuery::name`].
+    /// The watched key without its argument.
     pub(super) fn name(&self) -> Bytes {
         self.shared.query.name()
     }
@@ -195,11 +196,8 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
                     (subscription, backend.latest_index() == last.result.index)
                 }
             };
-            if is_current && last.has_read_clock {
-                // Both outcomes lead to another evaluation.
-                let _ = timeout(limits::LIVE_QUERY_CLOCK_INTERVAL, subscription.changed()).await;
-            } else if is_current {
-                subscription.changed().await;
+            if is_current {
+                self.outdated(&last, &subscription).await;
             }
             // While the query waits for its turn, the apply thread need not notify it again.
             drop(subscription);
@@ -209,15 +207,42 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
         }
     }
 
+    /// Returns when something that the query has read changes, or when the time may have changed its
+    /// result.
+    async fn outdated(&self, last: &Evaluation, subscription: &Subscription<'_>) {
+        let is_quiet =
+            timeout(limits::LIVE_QUERY_CLOCK_INTERVAL, subscription.changed()).await.is_err();
+        if is_quiet && !last.has_read_clock && !Box::pin(self.depends_on_time(last)).await {
+            subscription.changed().await;
+        }
+    }
+
+    /// The replicated time is an argument of every query, so only a run at another time shows whether
+    /// a query uses it. That run's result goes to no client.
+    async fn depends_on_time(&self, last: &Evaluation) -> bool {
+        let _turn = self.context.evaluations.acquire().await;
+        let later = self.attempt(limits::LIVE_QUERY_TIME_AHEAD).await;
+        !matches!(later, Ok(Some(later)) if later.result.fingerprint == last.result.fingerprint)
+    }
+
+    /// Fails if this watcher would be the query's evaluator, and has no room for the query's size.
+    pub(super) fn check_size(&self, first: &Evaluation) -> Result<(), Status> {
+        if self.shared.evaluator.try_lock().is_ok() {
+            self.admit_size(first).map(drop)
+        } else {
+            Ok(())
+        }
+    }
+
     /// Counts a large result or read set as further live queries, and as watchers of the tenant.
     fn admit_size(&self, last: &Evaluation) -> Result<Vec<Permit>, Status> {
-        let bytes = last.result.event.bytes() + last.reads.bytes();
-        let Some(further) = bytes.checked_sub(limits::LIVE_QUERY_BYTES) else {
+        let further = (last.result.event.bytes() + last.reads.bytes()) / limits::LIVE_QUERY_BYTES;
+        if further == 0 {
             return Ok(Vec::new());
-        };
-        let mut permits = Vec::from(self.context.admit(bytes / limits::LIVE_QUERY_BYTES)?);
+        }
+        let mut permits = Vec::from(self.context.admit(further)?);
         if let Some(tenant) = self.principal.kind.tenant() {
-            permits.push(tenant.watch(further).ok_or_else(|| too_many("this tenant"))?);
+            permits.push(tenant.watch_more(further).ok_or_else(|| too_many("this tenant"))?);
         }
         Ok(permits)
     }
@@ -240,7 +265,7 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
                 Ok(()) => {
                     let _turn = self.context.evaluations.acquire().await;
                     let subscription = reads.map(|it| backend.waiters().subscribe_to(it.clone()));
-                    if let Some(evaluation) = self.attempt(&self.shared.query).await? {
+                    if let Some(evaluation) = self.attempt(Duration::ZERO).await? {
                         self.shared.offer(&evaluation.result);
                         return Ok((evaluation, subscription));
                     }
@@ -252,8 +277,8 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
     }
 
     /// Returns `None` if a later attempt may succeed.
-    async fn attempt(&self, query: &Arc<LiveQuery>) -> Result<Option<Evaluation>, Status> {
-        let service = self.context.service;
+    async fn attempt(&self, ahead: Duration) -> Result<Option<Evaluation>, Status> {
+        let (service, query) = (self.context.service, &self.shared.query);
         let account = Account::default();
         account.notes().user = self.principal.name();
         let caller = self.context.caller.with_account(&account);
@@ -266,7 +291,7 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
                     return Ok(None);
                 }
             };
-        let evaluation = pin!(service.backend.evaluate(query.clone(), slot));
+        let evaluation = pin!(service.backend.evaluate(query.clone(), ahead, slot));
         let evaluation = account.time(Stage::Read, evaluation).await;
         metrics().watches.live_query_evaluations.inc();
         accounting::record_evaluation(service, caller, &query.name());
