@@ -1,4 +1,4 @@
-//! What the objects in one cluster's directory can restore, judged by their names.
+//! Works out which points in time one cluster's archived objects can restore, from the objects' names alone.
 
 use std::collections::BTreeMap;
 

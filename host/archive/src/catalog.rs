@@ -1,7 +1,8 @@
-//! The histories in an archive, and which of them an operator means.
+//! Lists the histories in an archive, and picks the one that an operator means. A cluster and each copy
+//! restored from it are separate *histories*, each with its own directory.
 //!
-//! Invariant: a history is chosen without `--cluster` only if no other could be meant. The archive
-//! cannot tell a restore that has replaced a cluster from a rehearsal beside it. Only the running
+//! Invariant: without `--cluster`, a history is chosen only if no other could be meant. The archive cannot
+//! tell a restore that replaced a cluster from a test restore that runs in parallel with it. Only the running
 //! cluster knows which histories it has replaced.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,11 @@
-//! Corrects times that a wrong clock has given, in a sequence whose true order is known.
+//! Corrects timestamps from a wrong clock, in a sequence whose true order is known.
 //!
-//! A wrong clock shows as a step back. Either the times before the step were ahead, or those after
-//! it are behind. They were ahead if they began with a jump that is at least as large as the step.
+//! A wrong clock shows as a backward step in the sequence. Either the timestamps before the step are too
+//! late, or those after it are too early. The former is assumed if those timestamps began with a forward jump
+//! at least as large as the step.
 //!
-//! A corrected time errs on the late side, so that a search for "before T" leaves a doubtful write
-//! out. A wrong clock at the end of the sequence that is ahead cannot be seen.
+//! A corrected timestamp errs on the late side, so that a search for "before T" excludes a doubtful write. A
+//! clock that is ahead at the end of the sequence causes no backward step, and cannot be detected.
 
 use std::time::SystemTime;
 

@@ -1,4 +1,5 @@
-//! The envelope of an object's content: a header, LZ4, and age. Only this file uses those crates.
+//! The encoding of an object's content: a header, compression with LZ4, and encryption with age. Only this
+//! file uses those two crates.
 //!
 //! The header repeats the object's name, so that a renamed object is detected. The content is
 //! untrusted until [`Reader::finish`] has succeeded.

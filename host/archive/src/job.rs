@@ -1,5 +1,5 @@
-//! The messages between `instarctl archive` and `instar --replay-archive`, which has the engine.
-//! Each is one line of JSON.
+//! The messages between `instarctl archive` and `instar --replay-archive`. The server binary does the replay,
+//! because `instarctl` has no Wasm engine. Each message is one line of JSON.
 
 use std::path::PathBuf;
 

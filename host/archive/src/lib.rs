@@ -1,4 +1,5 @@
-//! The continuous archive: base snapshots and the committed log, as objects in a store.
+//! The continuous archive: snapshots (*bases*) and ranges of the committed log (*segments*), as objects in a
+//! store. A *chain* holds the objects of one unbroken part of the log; a gap starts a new chain.
 //!
 //! - `object`: the names of objects, which say what they hold.
 //! - `envelope`: compression and encryption of an object's content.

@@ -1,5 +1,5 @@
-//! The names of objects. A name has everything that choosing objects needs, so that no private key
-//! is needed to list or expire them.
+//! The names of archived objects. A name holds everything that is needed to choose among objects, so listing
+//! or expiring them needs no private key.
 
 use std::fmt;
 

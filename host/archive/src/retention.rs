@@ -1,9 +1,10 @@
-//! Which objects of one cluster have expired.
+//! Decides which archived objects of one cluster have expired. The *cutoff* is the start of the retention
+//! period.
 //!
 //! Invariants:
-//! - Without them, the archive still restores every point that it restored since the cutoff, and
+//! - After the expired objects are deleted, the archive can still restore every point since the cutoff, and
 //!   its latest point however old that is.
-//! - A clock that jumps ahead moves the cutoff by one step at most.
+//! - A clock that jumps ahead moves the cutoff only by a bounded step, so it cannot expire the whole archive.
 
 use std::time::Duration;
 
@@ -22,9 +23,9 @@ pub struct Retention {
 }
 
 impl ArchivedLog {
-    /// The time from which points are kept. The age of an object is the sum of the steps between the
-    /// objects after it, and a step counts only up to a limit: it may be a jump of the clock. A
-    /// cluster that rarely writes therefore keeps its objects longer.
+    /// The time from which points are kept. An object's age is the sum of the intervals between the objects
+    /// after it. Each interval counts only up to a limit, because it may be a jump of the clock. A cluster
+    /// that rarely writes therefore keeps its objects longer.
     pub fn cutoff_ms(&self, retention: Retention) -> u64 {
         let Retention { period, base_interval, now_ms, idle } = retention;
         let as_ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
@@ -65,7 +66,7 @@ impl ArchivedLog {
             }
         }
         self.assert_not_needed(&expired, current, cutoff_ms);
-        // They restore nothing, and would make every later verification fail.
+        // Damaged objects restore nothing, and would make every later verification fail.
         expired.extend(self.damaged.iter().filter(|it| it.end.time_ms < cutoff_ms));
         expired.sort_by_key(|object| object.kind != Kind::Base);
         expired.into_iter().cloned().collect()

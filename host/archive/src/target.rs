@@ -1,4 +1,4 @@
-//! The point that an operator asks for, and why an archive may not have it.
+//! The point in time that an operator asks to restore, and the reasons why an archive may not have it.
 
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,8 @@
 //! the inputs of the digest, and the formats that members write. The replicated state names the
 //! cluster's environment (`apply/src/machine/environment.rs` in the server).
 //!
-//! Each has one row of [`Rules`]. Other code reads a value from that row, and never asks which
-//! environment it is.
+//! Each environment has one row of [`Rules`]. Other code reads values from that row, and never branches on
+//! the environment's name.
 //!
 //! - A released environment never changes. All changes until the next release go into the row of
 //!   [`Environment::NEWEST`]; recording a release adds the next row.
@@ -115,8 +115,8 @@ pub struct Rules {
     /// stays the rollback target, an invalid row counts as a fault on probation, a rollback is recorded
     /// and frees its tables, a migration has a limit on its steps, and there is a `Repair` command.
     pub guards_probation: bool,
-    /// Whether state machines for version 3 of the interface may be uploaded. One that a cluster has
-    /// begun with runs in any environment.
+    /// Whether state machines for version 3 of the interface may be uploaded. If a cluster was created with
+    /// such a state machine, it runs in any environment.
     pub accepts_interface_3: bool,
     /// Whether every dry run of a migration includes requests, and its report counts them.
     pub tries_migrations_under_load: bool,

@@ -1,4 +1,5 @@
-//! The versions of `guest-kv` as a library for authors' state machines. Each is that of the built-in one.
+//! The versions of `guest-kv` as a library on which users build their own state machines. The library has the
+//! same version as the built-in state machine.
 
 /// Stands for the version of a library that did not record it yet.
 pub const UNRECORDED: &str = "1.0.5 or older";

@@ -1,7 +1,7 @@
 //! The result of one check, and the order in which results are shown.
 //!
-//! A check that did not run is never `Ok`. If it should have been able to run, and no problem
-//! explains why it did not, that is itself a problem.
+//! A check that did not run is never reported as `Ok`. If it should have been able to run, and no other
+//! finding explains why it did not, that is reported as a problem.
 
 use std::fmt::Display;
 

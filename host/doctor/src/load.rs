@@ -1,4 +1,4 @@
-//! The checks that name a cause: of overload, lagging watchers, fast growth and a lack of space.
+//! The checks that look for the cause of overload, lagging watchers, fast growth or a lack of space.
 
 use instar_config::logging::printable;
 use proto::instar::v1 as pb;

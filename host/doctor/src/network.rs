@@ -1,7 +1,7 @@
 //! The checks of which members respond, and of the links between them.
 //!
-//! One cause is one finding: a lost quorum lists the missing members, and a member whose links are
-//! all slow is named once.
+//! Each cause gives only one finding: a lost quorum lists all the missing members, and a member whose links
+//! are all slow is named once.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! The checks of tenants: whether their limits protect the cluster, and whether one is about to reach its own.
+//! The checks of tenants: whether their limits protect the cluster, and whether a tenant is close to its
+//! limits.
 
 use std::collections::BTreeSet;
 

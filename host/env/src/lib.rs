@@ -1,16 +1,16 @@
 //! The environment of a member: threads and their panics, blocking, memory, signals, sockets and data files.
 //!
-//! In production each function calls the operating system. With the feature `simulation`, a
-//! [`Simulator`] can take its place, and then runs all threads of several members on one. Without
-//! the feature there never is a simulator, and the compiler removes those branches.
+//! In production each function calls the operating system. With the feature `simulation`, a [`Simulator`] can
+//! take the operating system's place, and then runs all threads of several members on one real thread.
+//! Without the feature there is never a simulator, and the compiler removes those branches.
 //!
-//! Time and randomness have no functions here. They come from `std`, `tokio` and `rand`, as in the
-//! dependencies, and the simulator replaces them below all of these, in libc.
+//! This crate has no functions for time or randomness. Instar gets them from `std`, `tokio` and `rand`, as
+//! its dependencies do, and the simulator intercepts the underlying libc calls.
 //!
-//! Invariants of the code that uses this crate:
-//! - It starts threads and runtimes only here, and waits only here or with `.await`.
-//! - It holds no lock that another thread waits for while it waits, or writes to a data file. In a
-//!   simulation, that other thread would block all of them.
+//! Rules for the code that uses this crate:
+//! - Start threads and runtimes only through this crate, and block only through this crate or with `.await`.
+//! - While blocking or writing to a data file, hold no lock that another thread may wait for. In a
+//!   simulation, the waiting thread would block the one real thread, and so deadlock all members.
 
 mod bugs;
 pub mod file;

@@ -1,8 +1,8 @@
 //! Returns freed memory to the operating system.
 //!
-//! The allocator keeps each thread's freed pages until that thread allocates again, so a member would stay
-//! at its peak after large work. Returning them at once makes lists a third slower. Threads therefore do it
-//! every few seconds, or when they have become idle.
+//! The allocator keeps each thread's freed pages until that thread allocates again, so after a large request
+//! a member's memory use would stay at its peak. Returning pages immediately makes large range requests a
+//! third slower. Each thread therefore returns them every few seconds, or when it becomes idle.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! The panic policy: a panic exits the process. A member that lost a thread or task would be half
-//! alive, and its peers would keep relying on it.
+//! The panic policy: a panic exits the process. Otherwise a member that lost a thread or task would keep
+//! running without working correctly, and its peers would keep relying on it.
 //!
 //! The exception is work for a single client, or for validating a component. Such a panic is
 //! *contained*: only that work fails, and its caller gets an error. Threads dedicated to such work

@@ -1,4 +1,5 @@
-//! Code that only runs after a fault or at a limit. `cargo xtask sim` reports what no seed reached.
+//! Markers for code paths that run only after a fault or at a limit. `cargo xtask sim` reports the markers
+//! that no simulation reached.
 
 use crate::{listed_enum, simulator};
 

@@ -1,12 +1,13 @@
-//! Timers for periodic work, which expire together.
+//! Timers for periodic work, aligned so that they expire together.
 //!
-//! Each wake-up of a thread costs more than most periodic work. A tick is at a multiple of its period on
-//! the wall clock, so loops whose periods divide each other share theirs. The clock sets only the phase: a
-//! step of it shortens or lengthens one period by less than a period.
+//! Waking a thread costs more than most periodic work. Each timer therefore ticks when the wall clock is at a
+//! multiple of its period, so that a 100 ms loop and a 1 s loop, for example, share a wake-up. The wall clock
+//! sets only the phase: if it jumps, one interval becomes shorter or longer, by less than a period.
 
 use std::time::{Duration, Instant, SystemTime};
 
-/// The next tick that is not about to come. Otherwise a timer that expires early would tick twice.
+/// The time of the next tick. A tick that is very close is skipped, or a timer that expires early would tick
+/// twice.
 pub fn next(period: Duration) -> Instant {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     Instant::now() + until_next(now, period)

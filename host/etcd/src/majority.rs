@@ -1,8 +1,10 @@
-//! Checks a count of the voters against what running etcd members report, and says which members to
-//! replace next. The server and `instarctl doctor` share both, and do the I/O.
+//! A safety check for a take-over: compares the voters that an Instar member has counted with what the
+//! running etcd members report. It also advises which members to replace next. The server and
+//! `instarctl doctor` share this logic, and do the I/O themselves.
 //!
-//! The check uses none of etcd's files, so it also holds if they were misread: once a majority of
-//! the voters runs Instar, no etcd member can have a quorum.
+//! Once a majority of the voters runs Instar, no etcd member can have a quorum, so an etcd member that
+//! reports one proves the count wrong. The check uses none of etcd's files, so it works even if those were
+//! misread.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +20,7 @@ pub struct Count {
     pub voters: BTreeSet<u64>,
     /// The members that run Instar, voters or not.
     pub on_instar: BTreeSet<u64>,
-    /// Whether the member takes these for a majority.
+    /// Whether the member concludes that a majority of the voters runs Instar.
     pub takes_over: bool,
 }
 
@@ -88,8 +90,9 @@ impl Count {
         if self.replaced() < self.replaceable() {
             "replace one voter, which leaves etcd its quorum".to_owned()
         } else {
-            // One that is left running would keep its clients, and could not serve them. A leader
-            // that is stopped tries for 7 s to hand over, which would add to the pause.
+            // An etcd member that is left running would keep its clients, but could not serve them. Do not
+            // wait for the leader to exit: it tries to transfer leadership for 7 s, which would add to the
+            // downtime.
             format!(
                 "stop all remaining etcd members ({}) together, and start Instar on them once the \
                  followers have exited",

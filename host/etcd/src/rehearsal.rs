@@ -1,4 +1,5 @@
-//! The messages between `instarctl rehearse`, which talks to etcd, and `instar --rehearse`, which has the engine.
+//! The messages for a dry run of a take-over, between `instarctl rehearse`, which talks to etcd, and
+//! `instar --rehearse`, which has the Wasm engine.
 //!
 //! Each is one line of JSON. A [`Job`] comes first, and then [`Round`]s. Each gets one [`Reply`].
 

@@ -1,8 +1,8 @@
 //! gRPC call metrics: `grpc_server_…` as in go-grpc-prometheus, message bytes as in etcd, and the
 //! latency of reads and writes.
 //!
-//! Each worker thread has its own counters, which no other thread writes. A scrape sums them. It
-//! also has its own latency histograms, behind a lock that otherwise only a scrape takes.
+//! Each worker thread has its own counters, which no other thread writes, and a scrape sums them. Each worker
+//! also has its own latency histograms, under a lock that only that worker and a scrape take.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

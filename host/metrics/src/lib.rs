@@ -1,7 +1,7 @@
 //! The metrics served at `/metrics`: etcd's under their own names, and Instar's with the prefix
 //! `instar_`.
 //!
-//! - Any crate may record, and only the API reads. This crate depends on none of them.
+//! - Any crate may record metrics, and only the API reads them. This crate depends on none of those crates.
 //! - Recording is one atomic addition, or two for a histogram: no shared lock, allocation or
 //!   system call. Requests are counted per worker thread in `calls`; everything else on the hot
 //!   path is recorded once per batch.

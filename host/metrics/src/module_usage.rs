@@ -1,4 +1,4 @@
-//! What each module holds and does, sampled at scrape time.
+//! Each module's resource usage and activity, sampled at scrape time.
 
 use std::collections::BTreeMap;
 

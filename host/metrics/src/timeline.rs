@@ -1,4 +1,4 @@
-//! When a thread was busy recently, so that a slow request can say what it has waited for.
+//! Records when a thread was recently busy, so that the report of a slow request can say what it waited for.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

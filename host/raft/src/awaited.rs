@@ -21,7 +21,7 @@ pub struct Awaited {
 }
 
 impl Awaited {
-    /// Whether it differs from an earlier one in more than the errors.
+    /// Whether this differs from `before` in more than the error texts, and so is worth logging again.
     pub fn is_news(&self, before: &Self) -> bool {
         let members = self.absent.iter().map(|it| &it.who);
         self.summary != before.summary

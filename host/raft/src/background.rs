@@ -1,8 +1,10 @@
-//! The commands of background work that this member has proposed and not yet applied.
+//! Tracks the commands of background work, such as compaction steps, that this member has proposed and not
+//! yet applied.
 //!
-//! Such a command is applied in a batch of its own, and its proposer learns how long that took, so
-//! that it can leave time for clients. It does not count as in flight when their proposals are
-//! batched. Neither affects the result of an entry.
+//! Such a command is treated specially in two ways, neither of which affects the result of an entry:
+//! - It is applied in a batch of its own, and its proposer learns how long that took, so that the proposer
+//!   can pause and leave time for clients.
+//! - It does not count as in flight in `proposal::batcher`, so clients' proposals do not wait for it.
 
 use std::time::Duration;
 

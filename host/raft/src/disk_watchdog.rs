@@ -1,6 +1,6 @@
-//! The threads that check for a stalled disk (`disk_health`), and measure its space.
+//! The threads that check for a stalled disk (`disk_health`), and that measure the free disk space.
 //!
-//! Each is dedicated, because any other may be the one that is blocked on the disk.
+//! Each job has a dedicated thread, because any thread that does other work may be blocked on the disk.
 
 use std::io;
 use std::sync::{Arc, Weak};

@@ -71,11 +71,11 @@ pub enum ExitReason {
     Disowned,
     /// Its log lacks the entry with this index, which it has acknowledged.
     LostEntry(u64),
-    /// With `--auto-join`: it was admitted, but has received nothing, and no leader calls it.
+    /// With `--auto-join`: the member was admitted, but has received no data, and no leader connects to it.
     NeverJoined,
     /// An operator removed it from the cluster.
     Removed,
-    /// A peer has gone on without it by `--force-new-cluster`.
+    /// A peer was restarted with `--force-new-cluster`, which removed this member.
     RemovedByForce,
 }
 

@@ -1,8 +1,8 @@
 //! Detects promptly that this member was removed.
 //!
-//! A member cannot learn this from the log, because the leader stops replicating to it. It learns
-//! it from the status code with which a peer rejects a request (`PeerError::eviction`).
-//! `quorum_watch` would find that too, but only after two election timeouts.
+//! A member cannot learn of its removal from the log, because the leader stops replicating to it. It learns
+//! of it from the status with which a peer rejects a request (`PeerError::eviction`). `quorum_watch` would
+//! detect the removal too, but only after two election timeouts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use tokio::sync::watch;
 
 use super::transport::client::{PeerError, Peers};
 
-/// The first pause between the questions that follow the end of a stream. It doubles each time.
+/// The first pause between the pings that follow the end of a stream. It doubles each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 
-/// The leader closes its streams to a member just before it commits the removal, so this asks the
-/// peers for an election timeout after any stream has ended.
+/// After any replication stream ends, pings the peers for one election timeout. A single ping is not enough,
+/// because the leader closes its streams to a member just before it commits the removal.
 pub async fn detect_removal(peers: Arc<Peers>, mut closed_streams: watch::Receiver<()>) {
     while closed_streams.changed().await.is_ok() {
         let mut pause = FIRST_PAUSE;

@@ -18,7 +18,8 @@ use super::types::{Command, Proposal, ProposalId};
 use super::waiters::{Completion, Waiters};
 use crate::limits;
 
-/// The pause after a failed read index. One fails without waiting while the disk is stalled.
+/// The pause after a failed read index. Without it, retries would spin while the disk is stalled, because
+/// each fails at once.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// One client runtime's access to Raft. `R` is the reply to a proposal.

@@ -1,11 +1,13 @@
-//! The identity of a cluster's history, which tells apart clusters that have the same IDs.
+//! The *history ID*, which tells apart clusters that have the same cluster and member IDs, such as a cluster
+//! and a copy restored from its backup.
 //!
-//! A bootstrap, a restore and `--force-new-cluster` each begin a history. Its ID is random and
-//! comes from a log entry, because members are created and restored independently. Until then a
-//! member has no history, or after a restore only its ancestor, and the data incarnations alone
-//! keep other clusters out (`peer_service::identity`).
+//! A bootstrap, a restore and `--force-new-cluster` each begin a history. The ID is random. Members are
+//! created and restored independently, so they agree on the ID through a log entry, `BeginHistory`. Until a
+//! member applies that entry, it has no history, or after a restore knows only the history that it was
+//! restored from. During that time, only the *data incarnations* (the random IDs of the members' data
+//! directories) keep other clusters out (`peer_service::identity`).
 //!
-//! Invariant: only a forced `BeginHistory` changes the ID of a history that has one.
+//! Invariant: once a member has a history ID, only a forced `BeginHistory` changes it.
 
 use prost::Message;
 use proto::instar::log::history::Origin;
@@ -56,8 +58,8 @@ pub fn are_foreign(one: &History, other: &History) -> bool {
     History { id: 0, ..*one } != History { id: 0, ..*other }
 }
 
-/// Whether a history began by leaving `ancestor`. One without an ID has no descendants, although a
-/// first history has 0 as its `ancestor_id`.
+/// Whether `history` was restored or forced from `ancestor`. An ancestor without an ID never matches,
+/// although a cluster's first history has 0 as its `ancestor_id`.
 pub fn descends_from(history: &History, ancestor: &History) -> bool {
     ancestor.id != 0 && history.ancestor_id == ancestor.id
 }

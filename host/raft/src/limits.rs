@@ -88,11 +88,11 @@ pub const PROPOSAL_BATCHES: usize = 1_024;
 pub const RETRY_QUEUE_BYTES: usize = 256 << 20;
 /// Messages with proposals in flight from a follower to the leader. Further ones wait at the follower.
 pub const FORWARDED_BATCHES: usize = 64;
-/// How often the time is doubled that a connection for entries may make no progress, while new ones do
-/// not help. It begins at two election timeouts.
+/// A connection for entries is redialled after two election timeouts without progress. While new connections
+/// do not help, that timeout doubles, up to this many times.
 pub const REDIAL_DOUBLINGS: u32 = 2;
-/// For how many election timeouts a leader that could not commit leaves the next election to the others.
-/// Its log is the longest, so it would win.
+/// For how many election timeouts a leader that stepped down because it could not commit does not campaign.
+/// Its log is the longest, so it would win again.
 pub const STEP_ASIDE_TIMEOUTS: u32 = 5;
 /// Concurrent connections to the peer port. Further ones are closed on accept. Each member opens
 /// five to each other member, and broken ones may linger.

@@ -55,8 +55,8 @@ impl AppliedMembership {
         self.stored = next;
     }
 
-    /// The history of a member that has applied this much. A new member that replays the log passes
-    /// through earlier histories, and has none until it reaches its own addition.
+    /// This member's history ID, as of the applied index. `None` until it has applied its own addition,
+    /// because a new member that replays the log passes through earlier histories first.
     pub fn history_of(&self, member_id: u64) -> Option<History> {
         self.stored.get_node(&member_id)?;
         self.history

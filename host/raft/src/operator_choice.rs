@@ -1,5 +1,6 @@
-//! The leader that an operator has last asked for. The old leader passes it on with the transfer, so
-//! that the new one does not hand over for a priority at once.
+//! Remembers the member that an operator last asked to become leader. The old leader sends this choice along
+//! with the leadership transfer, so that the new leader does not immediately transfer leadership to a member
+//! of higher priority (`placement::handover`).
 
 use std::time::Instant;
 
@@ -29,7 +30,8 @@ impl OperatorChoice {
         self.get().is_some_and(|it| (it.member_id, it.term) == (member_id, term))
     }
 
-    /// Whether this member, which leads in `term`, must stay the leader. A later election ends that.
+    /// Whether this member, which leads in `term`, ignores leader priorities because an operator chose it.
+    /// That ends with the next election, or after `limits::OPERATOR_LEADER_HOLD`.
     pub fn holds(&self, member_id: u64, term: u64, now: Instant) -> bool {
         self.get().is_some_and(|it| {
             let is_recent = now < it.at + limits::OPERATOR_LEADER_HOLD;

@@ -74,7 +74,8 @@ impl Publisher {
 
     /// Times out, because the leader may change, and this member is not ready until one responds.
     async fn send(&self, leader_id: Option<u64>, own: MemberAttributes) {
-        // A change of the membership restarts replication, and the leader would send the snapshot again.
+        // Wait until the snapshot is installed: a membership change restarts replication, so the leader would
+        // send it again.
         if self.peers.is_installing() {
             return;
         }

@@ -1,9 +1,10 @@
-//! A clock that advances only while this member leads with a quorum. Leases expire by this clock,
-//! because clients cannot renew them at any other time. It is also stopped while some clients may
-//! be connected to an etcd member that a take-over has left behind.
+//! A clock that advances only while this member leads with a quorum. Leases expire by this clock, because
+//! clients cannot renew them at any other time. The clock is also stopped after a take-over from etcd, while
+//! some clients may still be connected to a remaining etcd member, which cannot renew their leases.
 //!
-//! An outage is detected only when it ends, and the clock is then set back by its full length.
-//! Before acting on a reading, take it right after a quorum has responded.
+//! An outage is detected only when it ends, and the clock is then set back by the outage's full length.
+//! During an outage the clock therefore runs ahead. Act only on a reading taken right after a quorum has
+//! responded.
 
 use std::time::{Duration, Instant};
 

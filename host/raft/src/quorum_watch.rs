@@ -1,9 +1,11 @@
 //! Finds out why this member has no leader, and tells the operator.
 //!
-//! A lost quorum is never repaired automatically, because any repair can lose acknowledged writes.
-//! The member says whom it waits for, in the log and in `/readyz`. It exits if a peer has evicted it
-//! or has gone on without it by `--force-new-cluster`, or if so many have another history that its own
-//! can never have a quorum.
+//! A lost quorum is never repaired automatically, because any repair can lose acknowledged writes. The member
+//! reports which peers it waits for, in the log and in `/readyz`. It exits in three cases:
+//! - A peer reports that this member was evicted.
+//! - A peer was restarted with `--force-new-cluster`, which removed this member.
+//! - So many voters have a different history ID (`history`) that this member's history can never have a
+//!   quorum.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -7,13 +7,14 @@
 //! - a lagging follower, for as long as it keeps acknowledging entries;
 //! - a follower that is sent a snapshot, during the transfer and while it catches up afterwards.
 //!
-//! Every member also keeps the entries that the archive lacks, because any may have to upload them.
+//! Every member also keeps the entries that are not archived yet, because any member may have to upload them.
 //!
-//! Each count of entries also has a limit in bytes, so that large entries do not make a large log.
+//! Each limit on a number of entries comes with a limit in bytes, so that large entries cannot fill the disk.
 //!
-//! Invariant: the log held for a follower is bounded by the size of the state ([`retained_bytes`]), and
-//! that for the archive by `limits::ARCHIVE_LOG_BYTES`. Every limit also shrinks with the disk's room, down
-//! to a few megabytes: with less, a follower that lags by a moment would need a snapshot.
+//! Invariant: the log that is kept for a follower is bounded by [`retained_bytes`], which grows with the size
+//! of the state. The log that is kept for the archive is bounded by `limits::ARCHIVE_LOG_BYTES`. Every limit
+//! also shrinks with the disk's room, but not below a few megabytes: otherwise a follower that lags for a
+//! moment would need a snapshot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,10 +35,10 @@ use crate::limits;
 const TOO_FAR_BEHIND: &str = "cannot keep more of the log for a member that is catching up, so it \
     will need another snapshot; free disk space, write less, or give it a faster link or disk";
 
-/// While the log does not grow, it is reviewed that much less often.
+/// While the log does not grow, the interval between two checks is multiplied by this factor.
 const IDLE_FACTOR: u32 = 5;
-/// What a full disk still holds for a follower that makes progress, in the budget's margins. Writes wait
-/// meanwhile, whereas a snapshot might not fit on that follower's disk.
+/// How much log a leader with a full disk still keeps for a follower that makes progress, in margins of the
+/// disk budget. Keeping it only delays writes, whereas a snapshot might not fit on that follower's disk.
 const FOLLOWER_MARGINS: u64 = 4;
 /// What a follower has left of its reserve when it stops for lack of space, in the budget's margins.
 const STOPPED_FOLLOWER_MARGINS: u64 = 2;
@@ -83,9 +84,9 @@ impl Follower {
     }
 }
 
-/// How much of the log may be held for a follower. A large state takes long to send, and the writes
-/// of that time must be kept, or every snapshot would need another. Beyond the state's size, a new
-/// snapshot is less to send than the log. The log never takes more space than it leaves free.
+/// How much of the log may be kept for a follower. A large state takes long to send, and the entries written
+/// meanwhile must be kept, or each snapshot would be followed by another. Once those entries are larger than
+/// the state, a new snapshot is cheaper to send. The result never exceeds the disk's room.
 fn retained_bytes(state_bytes: u64, room_bytes: u64) -> u64 {
     state_bytes.max(limits::LOG_RETAINED_BYTES).min(room_bytes)
 }
@@ -176,13 +177,15 @@ impl Retention {
             .max(margins * budget.margin_bytes())
     }
 
-    /// The index to purge for a follower that has stopped for lack of disk space, if a snapshot is smaller
-    /// than what it lacks plus the rest of its reserve. openraft sends one only if every entry that may be
-    /// the follower's next is purged, and a new leader cannot learn which that is.
+    /// The index up to which to purge, so that a follower that has stopped for lack of disk space gets a
+    /// snapshot. This applies only if the snapshot is smaller than the entries that the follower lacks plus
+    /// the rest of its reserve. The purge goes as far as possible: openraft sends a snapshot only if every
+    /// entry that might be the follower's next one is purged, and a new leader cannot learn which entry that
+    /// is.
     fn must_skip(&self) -> Option<u64> {
         let spare_bytes = STOPPED_FOLLOWER_MARGINS * self.peers.status().budget.margin_bytes();
-        // `needed_bytes` counts the key index, for which the follower's reserve has further space.
-        // `in_use_bytes` ignores compression.
+        // Both sizes overestimate. `needed_bytes` includes the key index, for which the follower's reserve
+        // has extra space, and `in_use_bytes` ignores compression.
         let snapshot_bytes = || {
             let view = self.views.latest();
             view.size().needed_bytes().min(view.size().in_use_bytes())
@@ -200,7 +203,7 @@ impl Retention {
         }
     }
 
-    /// The last index to purge if no follower needs more. The state on disk has `covered`.
+    /// The last index to purge if no follower needs more. The state on disk covers the log up to `covered`.
     fn wanted_purge(&self, covered: u64) -> u64 {
         let by_size = self.log.index_before(covered, self.kept_bytes.min(self.room_bytes(1) / 2));
         let skipped = self.must_skip().unwrap_or(0).min(covered);

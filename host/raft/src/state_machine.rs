@@ -111,9 +111,9 @@ impl StateMachine {
     }
 }
 
-/// Whether the proposer of these entries must wait until they are really applied. A membership
-/// change continues from the new membership, and after a large batch the next one accumulates until
-/// then (`proposal::batcher`).
+/// Whether the proposer of these entries must wait until they are really applied, not just queued. A
+/// membership change must, because its next step uses the new membership. A large batch must, so that the
+/// next batch accumulates meanwhile (`proposal::batcher`).
 fn must_await_apply(entries: &[Entry]) -> bool {
     entries.len() > limits::APPLY_UNAWAITED_ENTRIES
         || entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Membership(_)))

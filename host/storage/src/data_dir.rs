@@ -21,12 +21,13 @@
 //! DATA_DIR/member.set-aside.N/ an earlier one, whose data the cluster may lack
 //! ```
 //!
-//! `member` is renamed into place only when all of its files are complete and durable, so a file
-//! that is missing later has been lost. A member must not start without its log, because it would
-//! have forgotten its vote. `prepared` keeps this rule for a `member` that exists already.
+//! `member` is renamed into place only when all of its files are complete and durable, so a file that is
+//! missing later has been lost. A member must not start without its log, because it would have forgotten its
+//! vote. If `member` already exists and so cannot be renamed into place, the module `prepared` gives the same
+//! guarantee.
 //!
-//! Rejecting a directory changes nothing on disk, except for the location of the log (`--wal-dir`).
-//! The lock creates no file.
+//! If a directory is rejected, nothing on disk changes, except that the log may have moved (`--wal-dir`).
+//! Taking the lock creates no file.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, TryLockError};

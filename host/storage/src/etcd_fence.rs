@@ -1,12 +1,13 @@
-//! Files at the paths of etcd's, which make etcd exit when it is started on an Instar data directory.
+//! The *fence*: files at etcd's own paths that make etcd exit if it is started on an Instar data directory.
 //!
-//! Without WAL files, etcd would start an empty cluster with the same IDs. With this one, it fails
-//! to read its log: the name sorts after every real file and fits no index, and the content is no
-//! valid record. Its directory, `member/wal`, also tells k3s that the member is initialised.
+//! Without WAL files, etcd would start an empty cluster with the same IDs. Instar therefore puts a file in
+//! `member/wal` that makes etcd fail to read its log: the file's name sorts after every real WAL file and
+//! matches no index, and its content is not a valid record. The directory `member/wal` also tells k3s that
+//! the member is initialised.
 //!
-//! The start scripts of some operators take a missing `member/snap/db` for a lost disk, and remove
-//! the member. A placeholder is therefore at that path. It is text and never empty, so that neither
-//! etcd nor a restore accepts it as a database.
+//! The start scripts of some Kubernetes operators treat a missing `member/snap/db` as a lost disk, and remove
+//! the member. Instar therefore puts a placeholder at that path. The placeholder is text and never empty, so
+//! that neither etcd nor a restore accepts it as a database.
 
 use std::ffi::OsStr;
 use std::fs;

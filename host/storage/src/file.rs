@@ -157,7 +157,7 @@ pub(crate) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     sync_directory(from)
 }
 
-/// `None` only if the file does not exist. Any other error says nothing about that.
+/// `None` only if the file does not exist. Any other error is returned, because the file may exist.
 pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -1,5 +1,5 @@
-//! Finds files of two histories in one `member` directory, as after a restore was copied over old data.
-//! Only the operator knows which of them is wanted.
+//! Detects a `member` directory that mixes the files of two clusters' histories, as when a restored backup
+//! was copied over old data. This is an error, because only the operator knows which data is wanted.
 
 use std::path::Path;
 

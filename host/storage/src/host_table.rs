@@ -1,4 +1,5 @@
-//! The host's own table in the state. It holds components, module records and the token key.
+//! The table of the state that belongs to the host (the native server) rather than to the state machine. It
+//! holds Wasm components, module records and the key that signs tokens.
 //!
 //! Only the rows that offline tools need are named here; the server defines the others.
 

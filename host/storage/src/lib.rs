@@ -5,7 +5,7 @@
 //! - `data_dir`: the directory's identity, lock and files. `offline` opens it without a server.
 //! - `budget`: the disk space that all of a member's files share.
 //! - `backup`: the layout of a backup file. `restore` creates data directories from its rows.
-//! - `takeover`: an etcd data directory while it becomes Instar's.
+//! - `takeover`: an etcd data directory while it is converted in place to Instar's format.
 //!
 //! Only this crate uses redb and imbl. The log and the state open their files through a
 //! [`FileOpener`], so that tests can simulate power loss.
@@ -14,8 +14,8 @@
 //! - The rows of a batch and its [`AppliedState`] are written in one transaction.
 //! - A [`View`] is immutable, and its derived and durable tables are consistent with each other.
 //! - Everything read from the state or the log is verified against a checksum.
-//! - After the first error on a file, nothing more is written to it. A full disk is no such error
-//!   in a running member: the write waits.
+//! - After the first error on a file, nothing more is written to it. In a running member, a full disk does
+//!   not count as an error: the write waits for space.
 //!
 //! The log and the state treat rows and Raft entries as opaque bytes.
 

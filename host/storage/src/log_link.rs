@@ -1,14 +1,18 @@
-//! A log that is outside its data directory (`--wal-dir`): the link to it, and who owns it.
+//! A Raft log outside its data directory (`--wal-dir`): the symbolic link to the log, and which directory
+//! owns it.
 //!
-//! A copy of a data directory has the same link and the same name for its log. A file beside the log,
-//! with the extension `owner`, therefore has the path of the `member` directory that uses it.
+//! A copy of a data directory links to the same log as the original, and the two must not both use it. A file
+//! next to the log, with the extension `owner`, therefore records the path of the `member` directory that
+//! owns the log.
 //!
 //! Invariants:
-//! - No directory writes, moves or deletes a log whose owner is another one that still links to it. A
-//!   directory that has moved takes its log along.
-//! - The old place of a log is authoritative until the link exists, and the owner is recorded after
-//!   that. A log without an owner at the new place is a partial copy that a crash has left.
-//! - Only a missing file counts as absent. Any other error stops the caller.
+//! - A directory never writes, moves or deletes a log that another directory owns and still links to. If the
+//!   recorded owner no longer links to the log, as after the directory was moved, the directory becomes the
+//!   owner.
+//! - While a log is being moved, the file at the old path is authoritative until the link points to the new
+//!   path. The owner is recorded after that, so a log without an owner at the new path is a partial copy left
+//!   by a crash.
+//! - Only "not found" means that a file is absent. Any other I/O error is returned to the caller.
 
 use std::fs;
 use std::io::{self, Write};

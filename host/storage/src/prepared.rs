@@ -1,10 +1,12 @@
 //! A `member` directory that exists before the first start. An installer may have created it with
 //! empty subdirectories, and it may be a link to another disk or a mount point.
 //!
-//! No rename can replace such a directory. A member's files are therefore built in
-//! `member/member.new`, and are moved in and out one by one.
+//! Such a directory cannot be replaced by an atomic rename, as `data_dir` normally does. A new member's files
+//! are therefore built in `member/member.new`, and moved into `member` one by one. Files that are set aside
+//! are also moved one by one.
 //!
-//! Invariant: the identity moves last. While it is still in `member.new`, no other file has been used.
+//! Invariant: the identity file moves last. While it is still in `member.new`, the member has not used any
+//! other file, so an interrupted move can be undone.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -22,8 +24,8 @@ pub(crate) const MOVING: &str = ".moving";
 /// What a new member can have, in the order in which it is moved in.
 const FILES: [&str; 5] = [FIRST_MACHINE, LOG, STATE, RESTORED, IDENTITY];
 
-/// Whether an entry says nothing about a member: it is the file system's, a marker such as `.keep`, or
-/// holds other files than the current ones.
+/// Whether a directory entry is unrelated to the current member's data: `lost+found`, a marker such as
+/// `.keep`, or a directory of unfinished or set-aside files.
 fn is_no_data(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
     name.starts_with('.')

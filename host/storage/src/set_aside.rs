@@ -1,8 +1,8 @@
-//! Reads what is left of a member's unusable files, and moves them out of the way, so that it can
-//! join under a new ID.
+//! Reads what is left of a member's unusable files, and moves them out of the way, so that the member can
+//! rejoin its cluster under a new ID (`--auto-join`).
 //!
-//! Invariant: the files are renamed, never changed. Those that were set aside before are deleted only
-//! if the caller knows that the cluster has their data.
+//! Invariant: the files are renamed, never changed. Files that were set aside on an earlier occasion are
+//! deleted only if the caller knows that the cluster has their data.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

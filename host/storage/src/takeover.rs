@@ -1,4 +1,5 @@
-//! An etcd data directory while it becomes Instar's.
+//! An etcd data directory during a *take-over*, which converts it in place to Instar's format. The *fence* is
+//! what keeps etcd from starting in the directory (`etcd_fence`).
 //!
 //! ```text
 //! member/takeover/record    what the member has promised in the election
@@ -8,12 +9,13 @@
 //!
 //! Invariants:
 //! - At every moment, etcd finds either all of its files or the fence.
-//! - [`TakeoverDir::lock`] tries the kinds of operation that later steps need, so that a directory
-//!   that does not allow them is refused before the fence.
+//! - [`TakeoverDir::lock`] tests each kind of file operation that later steps need. A directory that does not
+//!   allow one is therefore rejected before the fence is set, while etcd can still use it.
 //! - Each step can be repeated after a crash, and [`TakeoverDir::lock`] finishes an interrupted
 //!   fencing.
-//! - The record exists from just before the fence until the member has an identity file. etcd's
-//!   backup is read only during that time, so it never replaces a state that was lost later.
+//! - The record exists from just before the fence is set until the member has an identity file. `etcd-backup`
+//!   is read only during that time, so a member that later loses its state never falls back to etcd's stale
+//!   data.
 
 use std::fs;
 use std::io::{self, Write};

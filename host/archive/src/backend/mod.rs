@@ -1,8 +1,8 @@
 //! The store in a directory or an S3 bucket. Only this folder uses `object_store`.
 //!
-//! Objects move in parts, so that memory is bounded and each request has a timeout: for a reader, one on
-//! silence, because a slow link must not end a restore. A listing enters
-//! only the directories that can hold objects, so that foreign names cannot make it fail.
+//! Objects are transferred in parts, so that memory is bounded and each request has a timeout. A download
+//! times out only when no data arrives, because a slow link must not make a restore fail. A listing enters
+//! only the directories that can hold objects, so that unrelated files cannot make it fail.
 
 mod bucket;
 mod directory;
@@ -29,7 +29,8 @@ use crate::limits;
 use crate::object::Object;
 use crate::store::{Store, StoreError};
 
-/// How often a member retries a request at once. It tries again after its interval anyway.
+/// How many times a member retries a request immediately. Few are enough, because the member also retries at
+/// its next interval.
 const MEMBER_RETRIES: usize = 3;
 /// For how long a reader retries a request that makes no progress, and its longest pause. A failure
 /// ends its whole work.

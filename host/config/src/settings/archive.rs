@@ -74,7 +74,7 @@ pub enum ArchiveUrl {
     },
 }
 
-/// It never quotes the URL, which may have a password.
+/// The messages never quote the URL, which may contain a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ArchiveUrlError {
     #[error("the URL must be file:///DIRECTORY, s3://BUCKET/PREFIX or the path of a directory")]

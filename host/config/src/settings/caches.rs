@@ -1,5 +1,5 @@
-//! Divides `--cache-bytes` among the caches. The memory limit, by default that of the process's
-//! control group, lowers their default and the budgets for data in flight.
+//! Divides `--cache-bytes` among the caches. A low memory limit (by default, the limit of the process's
+//! cgroup) lowers the default cache size, and the budgets for data in flight.
 //!
 //! These sizes affect only speed, never the result of an entry, so members may differ in them.
 

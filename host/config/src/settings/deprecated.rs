@@ -1,9 +1,9 @@
 //! Translates the settings of etcd 3.4 to 3.6 into their successors, so that the rest of the
 //! configuration knows only current names. If both names are set, the current one wins.
 //!
-//! A request for a feature that Instar lacks is an error on the command line, but only a warning in
-//! a variable or a file. etcd 3.6 and 3.7 draw the same line, and the sample file of etcd 3.5 has
-//! `enable-v2: true`.
+//! Enabling a feature that Instar lacks is an error on the command line, but only a warning in an environment
+//! variable or a configuration file. etcd 3.6 and 3.7 make the same distinction, and it matters because the
+//! sample file of etcd 3.5 has `enable-v2: true`.
 
 use super::error::ConfigError;
 use super::feature_gates;

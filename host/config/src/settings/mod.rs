@@ -537,7 +537,7 @@ fn maintenance_config(given: &FlagValues) -> MaintenanceConfig {
     }
 }
 
-/// The value of a flag that sets a ceiling. One that is too generous is lowered, with a warning.
+/// The value of a flag that sets a limit. A value above `most` is lowered, with a warning.
 fn at_most(given: &FlagValues, flag: &'static str, most: u32, notices: &mut Vec<Notice>) -> u32 {
     let value = unsigned(given, flag);
     if value > most.into() {

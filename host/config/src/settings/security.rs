@@ -99,7 +99,7 @@ pub enum AllowedNames {
     Any,
     CommonNames(Vec<String>),
     Hostnames(Vec<String>),
-    /// One that ends with `/*` stands for all below it.
+    /// A URI that ends with `/*` matches every URI below it.
     Uris(Vec<String>),
 }
 

@@ -1,4 +1,5 @@
-//! Combines the arguments with the variables or the configuration file, and finds what they ask the binary to do.
+//! Combines the command line with the environment variables or the configuration file, and determines which
+//! action they ask of the binary.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,8 @@
 //! Checks one row of a running member's state as a restore would, and corrects an invalid one.
 //!
-//! The results decide whether a state machine is rolled back, and what a repair writes. All members
-//! must agree on them, so a change of what is accepted or written needs a new execution environment.
+//! The results decide whether a state machine is rolled back, and what a repair writes. All members must
+//! agree on them, so any change to which rows are accepted, or to how they are corrected, needs a new
+//! execution environment.
 
 use guest_kv::KeyValue;
 use guest_kv::tables::{ALARM, KEY, LEASE, LEASE_GRANT, META};

@@ -1,6 +1,7 @@
 //! etcd's Raft log, rebuilt from its WAL records.
 //!
-//! The WAL is append-only: an entry replaces the one with its index, and all after it.
+//! The WAL is append-only, so a truncation is implicit: an entry replaces any earlier entry with the same
+//! index, and all entries after that one.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -3,8 +3,8 @@
 //! Invariants:
 //! - The database and the entries together hold everything that the member has acknowledged.
 //!   Entries past the commit index count, because other members may know them to be committed.
-//! - The members are those that etcd would start with, which the database may not have.
-//! - Every entry is decoded when the directory is read, so that a refusal comes early.
+//! - The membership is the one that etcd would start with, which may differ from the database's (`recovery`).
+//! - Every entry is decoded when the directory is read, so that an unsupported entry stops a take-over early.
 
 mod database;
 mod error;

@@ -1,8 +1,9 @@
 //! Derives the members and the cluster's version at the database's position, as etcd does when it
 //! starts.
 //!
-//! etcd 3.7 takes both from the database. Earlier versions rebuild Raft's configuration from the
-//! newest `.snap` file and the entries after it, and their database may be wrong without any effect:
+//! etcd 3.7 takes both from the database. Earlier versions rebuild Raft's configuration from the newest
+//! `.snap` file and the entries after it, so they run correctly even if the membership in their database is
+//! wrong:
 //! - 3.5.1 to 3.5.19 never rewrite a member's row, which therefore misses its promotion, its later
 //!   peer URLs, its name and its client URLs. An upgrade does not repair all of that.
 //! - Rows of removed members can survive a restore or `--force-new-cluster`.

@@ -1,7 +1,7 @@
 //! Translates the normal entries of etcd's log.
 //!
-//! The log does not hold results, so a replay must decide each entry as etcd did. Where releases
-//! of etcd decide differently, the entry is refused: the data directory does not name the patch
+//! The log does not hold results, so a replay must give each entry the result that etcd gave it. If releases
+//! of etcd differ on an entry's result, the entry is rejected: the data directory does not name the patch
 //! release, and the members may have run different ones.
 
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! Follows the WAL of a running etcd member.
 //!
-//! etcd finishes a file before it names the next. An unreadable record in the newest file may still be
-//! incomplete, and is read again later.
+//! etcd finishes writing a WAL file before the next file gets its final name. Only in the newest file can an
+//! unreadable record be a write in progress, so such a record is read again later.
 //!
 //! Invariant: an entry is returned only once no later record can replace it.
 

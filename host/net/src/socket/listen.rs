@@ -109,8 +109,8 @@ pub(super) fn on_either_family<T>(
     bind: impl Fn(SocketAddr) -> io::Result<T>,
 ) -> io::Result<T> {
     match bind((Ipv6Addr::UNSPECIFIED, port).into()) {
-        // Kernels and sandboxes report the lack of IPv6 with many different errors. One that has
-        // another cause recurs with IPv4.
+        // Kernels and sandboxes report the lack of IPv6 with many different errors. An error that has another
+        // cause will occur again with IPv4.
         Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
             bind((Ipv4Addr::UNSPECIFIED, port).into())
         }

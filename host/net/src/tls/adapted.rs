@@ -1,7 +1,7 @@
 //! Adapts certificates that Go accepts and webpki rejects for their form.
 //!
-//! webpki builds and checks the chain, on copies of the certificates. A copy differs from its
-//! original only in these ways, none of which gives the holder a name or a right:
+//! webpki builds and checks the chain, on copies of the certificates. A copy differs from its original only
+//! in these ways, none of which gives the holder an additional name or permission:
 //!
 //! - Version 1 becomes version 3 without extensions, so it is not a CA. Up to OpenSSL 3.1,
 //!   `openssl x509 -req` produces version 1.

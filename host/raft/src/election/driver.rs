@@ -7,8 +7,8 @@
 //! granted, stored and committed.
 //!
 //! A leader steps down when no quorum has responded for two election timeouts, or when its entries do not
-//! reach a quorum although the others could form one. It transfers leadership when its disk stalls or too
-//! many log writes are queued.
+//! reach a quorum although the other members could form a quorum without it. It transfers leadership when its
+//! disk stalls or too many log writes are queued.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -360,8 +360,8 @@ impl Elections {
         self.raft.vote(VoteRequest { vote, last_log_id, leadership_transfer_from }).await.map(drop)
     }
 
-    /// Lets another member lead if this one's entries do not reach a quorum. A transfer cannot do that,
-    /// because its target must first get those entries.
+    /// Steps down if this leader's entries do not reach a quorum, and the other members could form one. A
+    /// leadership transfer would not work, because its target must first receive those entries.
     async fn check_commits(&self, own: Vote, changer: &MembershipChanger) -> Result<(), Stopped> {
         let unreached = self.voters_that(|peer| peer.is_stuck());
         if unreached.is_empty() || changer.can_commit() {
@@ -383,7 +383,8 @@ impl Elections {
         Ok(())
     }
 
-    /// The reason, if entries wait for followers whose disks are full. Another leader would need those too.
+    /// A message for the operator, if uncommitted entries wait for followers whose disks are full. Stepping
+    /// down would not help, because another leader would need the same followers.
     fn wait_for_space(&self, changer: &MembershipChanger) -> Option<Arc<str>> {
         let full = self
             .voters_that(|peer| peer.is_reachable() && peer.serving() == ServingState::DiskFull);

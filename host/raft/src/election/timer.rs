@@ -8,8 +8,8 @@
 //!   then every 0.5 T to T.
 //! - The time that a vote takes to reach the disk does not count, and for T afterwards the member
 //!   rejects pre-votes. A slow disk therefore delays an election, but does not restart it.
-//! - At startup, and once the leader is known to have crashed, the first two rules do not wait for
-//!   T.
+//! - At startup, and once the leader is known to have crashed, a member grants votes and campaigns without
+//!   waiting for T.
 //!
 //! None of this is needed for safety: there are no lease reads, and every campaign begins with a
 //! pre-vote.

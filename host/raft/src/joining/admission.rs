@@ -187,8 +187,9 @@ impl Admission {
         Ok(id)
     }
 
-    /// A joiner that answers at a member's `urls` shows that the member is gone. Any other may have a
-    /// copy of the configuration of a member that is only restarting.
+    /// Checks that the joiner may replace the member at `urls`. If the joiner itself responds at those URLs,
+    /// the old member is gone. A joiner at another address may just have a copy of the configuration of a
+    /// member that is restarting, so it must wait.
     async fn check_address(
         &self,
         settings: &AutoJoin,

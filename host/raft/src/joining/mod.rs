@@ -1,14 +1,16 @@
-//! What members say to each other before one of them has started Raft.
+//! The protocol with which a starting member finds and joins its cluster, before it has started Raft.
 //!
-//! A starting member reads its [`record`], makes a [`survey`] of its peers, and meanwhile has a
-//! [`responder`]. `host::server::start` decides what follows. With `--auto-join`, the leader's
-//! [`admission`] then gives it a [`place`].
+//! A starting member reads what its own files say about the cluster ([`record`]), and asks its peers what
+//! they know ([`survey`]). Meanwhile it answers other starting members ([`responder`]). `host::server::start`
+//! then decides what the member does. With `--auto-join`, the member asks to join, and the leader
+//! ([`admission`]) adds it or lets it replace an existing member ([`place`]).
 //!
 //! Invariants:
 //! - A survey changes nothing. Only `survey::ask_to_join` can change the membership.
 //! - A joining member gets an ID that no data directory has had, and no vote until it has caught up.
 //! - The leader replaces a member only with a quorum, and only if that member does not respond.
-//! - From another address, it does so only after `--auto-join-new-address-delay`.
+//! - If the joining member has a different address than the member that it replaces, that member must also
+//!   have been absent for `--auto-join-new-address-delay`.
 
 pub(crate) mod admission;
 pub mod place;

@@ -1,4 +1,5 @@
-//! Decides which place in the membership a joining member gets. Nothing here waits or proposes.
+//! Decides a joining member's *place* in the membership: it is a new member, takes an ID that an operator has
+//! added, or replaces an existing member. Nothing here waits or proposes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +40,7 @@ impl Place {
     }
 }
 
-/// The member whose place belongs to a joiner: the one at its URL, or else the one with its name.
+/// The member whose place a joiner would take: the member with the joiner's peer URL, or else with its name.
 pub fn predecessor<'m>(
     members: &'m [pb::Member],
     name: &str,

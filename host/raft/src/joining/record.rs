@@ -12,9 +12,9 @@ use crate::types;
 pub struct Record {
     pub identity: Option<Identity>,
     pub history: Option<History>,
-    /// That of the state. The log may go further.
+    /// The revision of the state. The log may hold later writes.
     pub revision: u64,
-    /// The latest that it knows, in the log or in the state.
+    /// The latest membership in the log or in the state.
     pub members: Vec<Member>,
     pub voters: Vec<u64>,
     /// Whether it has applied its own removal.

@@ -1,4 +1,5 @@
-//! The requests of a member that has not started Raft.
+//! The requests with which a member that has not started Raft asks its peers about the cluster, and asks to
+//! join.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::transport::channel::Channel;
 use crate::transport::connector::PeerConnector;
 use crate::transport::error::{DialError, PeerError, with_timeout};
 
-/// The leader confirms its quorum, misses the old member, and connects to the new one.
+/// The round trips that a join may take: the leader confirms its quorum, probes the old member, and connects
+/// to the new one.
 const JOIN_ROUND_TRIPS: u32 = 6;
 
 /// What is known about the member at an address.
@@ -22,13 +24,13 @@ const JOIN_ROUND_TRIPS: u32 = 6;
 pub enum Answer {
     /// The first request is in flight.
     Pending,
-    /// With the error.
+    /// The peer cannot be reached. Holds the error.
     Silent(String),
     /// It accepts connections, but requests fail with this error.
     Garbled(String),
     /// It answers, but not this protocol: it runs etcd or an earlier release, or takes over from etcd.
     Incompatible,
-    /// It is the member that asks.
+    /// The address leads to this member itself.
     Itself,
     /// It has never had data, and is ready to found this cluster.
     Empty {
@@ -114,8 +116,8 @@ impl Survey {
         if is_same && leads { Some(running) } else { None }
     }
 
-    /// Only a request to join gets this answer from earlier releases. Without the token, no leader
-    /// acts on it.
+    /// Asks whether the peer has data. Older releases reveal that only in response to a request to join, so
+    /// this sends one with a wrong token, on which no leader acts.
     async fn ask_about_data(&self, channel: Channel) -> Answer {
         let request = pb::JoinRequest {
             token: format!("not {}", self.request.token),

@@ -1,4 +1,4 @@
-//! Creates the log of a state that Raft has not written.
+//! Creates the Raft log for a state that was not built by this Raft, but taken over from etcd.
 
 use instar_storage::{Log, LogBatch, StorageError, files};
 use proto::instar::peer::AcceptedState;

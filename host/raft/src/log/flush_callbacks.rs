@@ -10,7 +10,7 @@
 //! - A callback is held at most until the next `release`, which a leader's `status_updater` calls
 //!   ten times per election timeout.
 //!
-//! Without it, the benchmark `put-1` on three members uses 5 to 8 % more CPU per put.
+//! Without this delay, the benchmark `put-1` on three members uses 5 to 8 % more CPU per put.
 
 use std::io;
 

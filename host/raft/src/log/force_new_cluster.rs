@@ -1,11 +1,12 @@
 //! `--force-new-cluster`: makes this member the only one, for when the others are permanently lost.
 //!
-//! A single-member configuration is appended, and the whole log is marked committed, since no other
-//! member can contradict it. The last entries may have been committed and acknowledged without this
-//! member knowing, so unlike etcd it drops none. The other members count as removed from then on.
+//! A single-member configuration is appended, and the whole log is marked committed, since no other member
+//! can contradict it. Unlike in etcd, no uncommitted entry is dropped: the last entries may have been
+//! committed and acknowledged to clients without this member knowing. The other members count as removed from
+//! then on.
 //!
-//! If the cluster has a history, a new one begins, so that the other members stay apart from this one
-//! if they return.
+//! If the cluster has a history ID (`history`), it gets a new one, so that the other members cannot mix with
+//! this one if they return.
 
 use std::collections::BTreeMap;
 

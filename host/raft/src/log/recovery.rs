@@ -26,7 +26,8 @@ pub fn recover(log: &Log, state: &LogState) -> Result<Recovered, StartError> {
     })
 }
 
-/// Purges a log that ends before the state, with an entry of a later leader than the state's last.
+/// Purges the log if it ends before the state's applied index, but with an entry from a later leader than the
+/// state's last entry.
 ///
 /// A crash between installing a snapshot and purging the log can leave that. Such an entry was never
 /// committed. openraft would take it for the newer one, and fail at the gap before the next entry.

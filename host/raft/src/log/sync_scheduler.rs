@@ -7,7 +7,7 @@
 //! Invariant: a task is deferred for no longer than the writer's timeout, only while fewer than
 //! `limits::LOG_DEFERRED_APPENDS` are queued, and only until a later task is due.
 //!
-//! Its effect is measured together with `transport::lazy_replication`, which gives the result.
+//! `transport::lazy_replication` states the CPU time that the two modules save together.
 
 use std::time::Duration;
 

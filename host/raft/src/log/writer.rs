@@ -3,10 +3,10 @@
 //! It combines all tasks that queued up while the disk was busy into one frame and one fsync (group
 //! commit). Deferrable entries stay queued for a while (`sync_scheduler`).
 //!
-//! When the queue is empty and the disk is fast, the Raft thread writes small appends inline,
-//! unless it has followers to serve: waking the writer and being woken by it would take half as
-//! long as the write. This member's clients then wait for the disk, as its leader does for any
-//! response.
+//! When the queue is empty and the disk is fast, the Raft thread writes small appends itself (*inline*),
+//! because waking the writer and being woken by it would add half the time of the write. A leader with
+//! followers never does so, because it must replicate meanwhile. An inline write blocks the Raft thread, so
+//! this member's clients, and a follower's responses to its leader, wait for the disk.
 //!
 //! Invariants:
 //! - Only the Raft thread sends tasks or writes inline, so no task can arrive between checking the

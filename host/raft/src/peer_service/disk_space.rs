@@ -1,7 +1,8 @@
-//! Keeps a follower from taking entries that would use up the reserve of its disk.
+//! Makes a follower reject entries that would use up the reserve of its disk (`instar_storage::budget`).
 //!
-//! It then falls behind, while a quorum with more room goes on. It still votes and responds to heartbeats,
-//! and it can restart, or install a snapshot that is small enough.
+//! The follower then falls behind, while a quorum of members with more room continues. It still votes and
+//! responds to heartbeats, and it has enough space left to restart, or to install a snapshot that is small
+//! enough.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,11 +28,13 @@ struct Arrival {
     message: pb::AppendRequest,
     /// The size of the earlier messages that the log does not have yet.
     queued_bytes: u64,
-    /// Whether the leader sent it after this member had stopped following.
+    /// Whether the message is on a stream that the leader opened after this member had rejected entries for
+    /// lack of space, with nothing applied since.
     is_resent: bool,
 }
 
-/// What the leader may count on. A member that has stopped following takes no write, whatever it has free.
+/// The room that this member reports to the leader. It is 0 while the member rejects entries, whatever space
+/// is free, so that the leader does not count on this member for new writes.
 pub(super) fn room_bytes(status: &MemberStatus) -> u64 {
     if has_stopped(status) { 0 } else { status.budget.room_bytes() }
 }
@@ -46,9 +49,10 @@ pub(super) fn admitted(
     log: LogStore,
     status: Arc<MemberStatus>,
 ) -> impl Stream<Item = Result<pb::AppendRequest, Status>> {
-    // Raft queues many messages before the log has them.
+    // Track the messages that were passed on, because Raft queues many of them before they reach the log.
     let mut passed = LogSizes::default();
-    // A refusal ends the stream. Only the messages of a later one show what has committed since.
+    // A rejection ends the stream. Only the messages of a later stream show what the other members have
+    // committed without this one.
     let refused_at = has_stopped(&status).then(|| status.indices.applied());
     messages.and_then(move |message| {
         let previous = previous_index(&message);
@@ -69,7 +73,8 @@ fn last_index(message: &pb::AppendRequest) -> u64 {
     previous_index(message).saturating_add(message.entries.len() as u64)
 }
 
-/// Applying and purging earlier entries may make the room.
+/// Waits up to `limits::DISK_ROOM_WAIT` for the message to fit, because applying and purging earlier entries
+/// may free space.
 async fn admit(
     arrival: Arrival,
     log: LogStore,
@@ -91,14 +96,15 @@ async fn admit(
 
 fn check(arrival: &Arrival, log: &LogStore, status: &MemberStatus) -> Result<(), NoSpace> {
     let message = &arrival.message;
-    // A snapshot may have overtaken them. No later entry would then end the refusal in an idle cluster.
+    // Accept entries that an installed snapshot already covers. Otherwise, in an idle cluster, no later entry
+    // would arrive and the follower would stay stopped.
     if message.entries.is_empty() || last_index(message) <= status.indices.applied() {
         return Ok(());
     }
     let bytes = message.encoded_len() as u64;
     let budget = &status.budget;
     if budget.is_tight() {
-        // Entries that put nothing are not charged between two measurements.
+        // Measure again, because the estimate between two measurements counts only entries that put data.
         budget.measure();
     }
     let is_committed =
@@ -112,13 +118,14 @@ fn check(arrival: &Arrival, log: &LogStore, status: &MemberStatus) -> Result<(),
     // uncommitted when the leader sends them again after a refusal.
     let is_awaited = !is_committed && arrival.is_resent;
     let (work, needed_bytes) = match status.room.bytes() {
-        // A cluster without room only frees space, and may need this member for that.
+        // A cluster without room accepts only writes that add no data, and may need this member to commit
+        // them.
         0 if bytes <= limits::DISK_SMALL_WRITE_BYTES => (Work::Recover, bytes),
-        // The log is purged as the state grows, so one copy is enough.
+        // Count each byte once, not twice, because the log is purged as the state grows.
         0 if is_awaited => (Work::CompleteQuorum, bytes + unapplied),
         _ => (Work::Append, COPIES_PER_WRITE * (bytes + unapplied)),
     };
-    // The operator should restore the reserve too.
+    // On failure, report how much space the operator must free to restore the whole reserve as well.
     budget
         .check(work, needed_bytes)
         .or_else(|_| budget.check(Work::AddData, needed_bytes + budget.margin_bytes()))

@@ -1,7 +1,8 @@
 //! Checks the identity that every peer message carries.
 //!
-//! The sender names both members' data directories, so the check covers both directions: a member
-//! that has lost its data can neither ask for a vote nor grant one.
+//! Each message names the data directories of both the sender and the receiver, by their random IDs (*data
+//! incarnations*). The check therefore covers both directions: a member that has lost its data, and so has
+//! forgotten its votes, can neither ask for a vote nor grant one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -40,7 +40,8 @@ impl Inflow {
         unanswered
     }
 
-    /// `None` while this member has a request to answer. It may stop reading meanwhile.
+    /// The bytes read so far. `None` while this member has a request to answer, because it may then stop
+    /// reading although the connection works.
     pub fn bytes(&self) -> Option<u64> {
         let newest = self.newest_stream.lock().upgrade();
         let is_busy = newest.is_some_and(|unanswered| !unanswered.lock().is_empty());

@@ -1,10 +1,13 @@
-//! Moves the leadership to a voter of higher priority, once that voter has been healthy for a while.
+//! Transfers leadership to a voter of higher `--leader-priority`, once that voter has been healthy for a
+//! while.
 //!
-//! Healthy means that it serves, applies entries as they commit, and reaches every voter that the
-//! leader reaches, so that none loses its leader. The time doubles whenever it loses the leadership
-//! again. Every member counts those losses, so the next leader knows them.
+//! A voter is healthy if it serves clients, applies entries as they commit, and reaches every voter that the
+//! leader reaches, so that the transfer leaves no voter without a leader. The required time doubles each time
+//! the voter loses leadership again, which damps flapping. Every member counts those losses, so that the next
+//! leader knows of them.
 //!
-//! A leader whose disk has no room also hands over, whatever the priorities, if a quorum of others has.
+//! A leader whose disk has no room also transfers leadership, whatever the priorities, if the other voters
+//! with room form a quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +44,8 @@ impl Candidate {
         if self.last_loss.is_some_and(|at| now < at + memory) { self.losses } else { 0 }
     }
 
-    /// Takes its uptime if it is healthy. Returns whether it has been so for long enough.
+    /// Records a probe: `uptime` is the candidate's uptime if it is healthy, and `None` otherwise. Returns
+    /// whether the candidate has been healthy for long enough.
     fn is_stable(&mut self, uptime: Option<Duration>, now: Instant, timeout: Duration) -> bool {
         self.healthy_since = uptime.map(|_| self.healthy_since.unwrap_or(now));
         let (Some(uptime), Some(since)) = (uptime, self.healthy_since) else { return false };
@@ -92,7 +96,7 @@ impl Handover {
             {
                 self.leader_changed(previous, leader);
             }
-            // Twice in a row, because a checkpoint or a purge often makes room.
+            // The disk must be full twice in a row, because a checkpoint or a purge often makes room.
             let is_full = status.leader.leads() && status.budget.room_bytes() == 0;
             if std::mem::replace(&mut was_full, is_full) && is_full {
                 self.leave_full_disk().await;
@@ -128,7 +132,8 @@ impl Handover {
         }
     }
 
-    /// With less, members whose disks fill together would pass the leadership around.
+    /// Requires a whole margin of room. Otherwise members whose disks fill together would pass leadership
+    /// back and forth.
     fn has_room(&self, id: u64) -> bool {
         self.peers.room_bytes(id) >= self.peers.status().budget.margin_bytes()
     }

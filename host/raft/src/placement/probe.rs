@@ -1,5 +1,6 @@
-//! Measures a member's round trips to the others, and whether it serves. For `doctor`, it also runs
-//! the large probe, and reports the end of the log.
+//! Measures a member's round-trip times to its peers, and reports whether it serves. For `doctor`, it also
+//! tests whether the links carry large packets (`transport::client::large_probe`), and reports the end of the
+//! log.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +17,7 @@ use crate::state_machine::Raft;
 use crate::status::MemberStatus;
 use crate::transport::client::{PeerError, Peers};
 
-/// The fastest counts: the first may have to open the connection.
+/// The pings per peer. The fastest one counts, because the first may have to open the connection.
 const PINGS: usize = 2;
 
 /// Probes a member, which may be this one. `None` if it does not respond, or is too old.

@@ -1,11 +1,11 @@
 //! Fetches a snapshot from whichever of several members proves fastest.
 //!
-//! Only a transfer shows how fast a source is. The fetch begins with the preferred one. While the
-//! end is not near, the next source is tried in parallel, and the transfer that would end later is
-//! cancelled. A frozen source loses in the same way. If the receiver's own link is the limit, the
-//! first transfer is ahead and stays.
+//! Only a transfer shows how fast a source is. The fetch begins with the preferred source. If that transfer
+//! is slow and far from complete, the next source is tried in parallel, and the transfer that would finish
+//! later is cancelled. A source that hangs is dropped in the same way. If the receiver's own link is the
+//! bottleneck, the first transfer keeps its head start and wins.
 //!
-//! Invariant: a transfer is cancelled only in favour of one that is sending.
+//! Invariant: a transfer is cancelled only in favour of another that is receiving data.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ enum Pace {
 impl Pace {
     fn is_good(self) -> bool {
         let Pace::Measured { seconds_left, bytes_per_second } = self else { return false };
-        // A trial takes two intervals.
+        // Trying another source takes two intervals, so it cannot beat a transfer that ends within that time.
         seconds_left <= 2.0 * limits::SNAPSHOT_REVIEW_INTERVAL.as_secs_f64()
             || bytes_per_second >= limits::SNAPSHOT_DIRECT_RATE as f64
     }
@@ -149,7 +149,8 @@ fn review<T>(transfers: &mut Vec<Transfer<'_, T>>, interval: Duration) -> bool {
             transfers.remove(at);
         }
     }
-    // A slow first source is challenged at once, but a trial gets the time to be measured.
+    // If the first source is slow, try another at once. But wait until that one is measured before trying a
+    // third.
     let is_in_trial = paces.len() > 1 && paces.last() == Some(&Pace::Beginning);
     !is_good && !is_in_trial
 }

@@ -1,8 +1,8 @@
 //! Orders the members that could send a snapshot. [`race`] then measures them.
 //!
-//! Raft decides that a member needs a snapshot, and the leader then delegates it
-//! (`transport::client`). Any member's state will do if it is at least as new as the leader's
-//! snapshot, because a state holds only committed entries.
+//! Raft decides that a member needs a snapshot. The leader may then delegate the transfer: it asks that
+//! member to fetch the snapshot from the best source (`transport::client`). Any member's state will do if it
+//! is at least as new as the leader's snapshot, because a state holds only committed entries.
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ fn is_replica(membership: &Membership, id: u64) -> bool {
 }
 
 impl Receiver<'_> {
-    /// Sorts sources by preference. The leader has enough to do, but it alone is known to be well
-    /// connected, so it comes first if the receiver is needed, and second otherwise.
+    /// Sorts sources by preference. The leader is busy, but it is the only source known to be well connected.
+    /// It therefore comes first if the quorum needs the receiver, and second otherwise.
     fn sort(&self, ids: &mut [u64], membership: &Membership, leader_id: Option<u64>) {
         ids.sort_by_key(|id| {
             let member = membership.get_node(id).map(|member| member.attributes());

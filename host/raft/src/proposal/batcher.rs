@@ -1,14 +1,13 @@
 //! Batches proposals, using Nagle's algorithm (RFC 896) with a time limit.
 //!
-//! However few commands it has, a batch costs one fsync, one transaction and one state machine
-//! instance per member, and one message per pair of members. So proposals that arrive while earlier
-//! batches are in flight wait until they are as many as those in flight, or until a timeout. A
-//! single client never waits. Many clients keep two batches in flight, so that both the disk and
-//! the CPUs stay busy.
+//! However few commands it has, a batch costs one fsync, one transaction and one state machine instance per
+//! member, and one message per pair of members. So while earlier batches are in flight, new proposals wait
+//! until there are as many of them as there are proposals in flight, or until a timeout. A single client
+//! never waits. Many clients keep two batches in flight, so that both the disk and the CPUs stay busy.
 //!
-//! The timeout grows with the number in flight. A few commands complete quickly unless the network
-//! is slow, and then waiting would not help. A thousand clients are CPU-bound, and larger batches
-//! save a seventh of the CPU time.
+//! The timeout grows with the number of proposals in flight. A few proposals complete quickly unless the
+//! network is slow, and then waiting would not help. With a thousand clients the member is CPU-bound, and
+//! larger batches save a seventh of the CPU time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,12 +1,13 @@
-//! Holds back proposals that the logs have no space for.
+//! Holds back proposals for which the members' Raft logs have no disk space.
 //!
-//! A request that adds no data, such as a delete on the condition of a large value, needs no room. It still takes
-//! space in the log until the next purge, and a log that has used the whole reserve cannot write that purge.
+//! A request that adds no data is admitted even on a full disk (`status::room`), but it can be large: a Txn
+//! may compare a key with a large value, and then delete it. Such a request occupies the log until the next
+//! purge. If the log used up the whole reserve, the member could not even write that purge.
 //!
 //! Invariants:
 //! - Small proposals never wait, so that a plain delete and a compaction always get through.
-//! - Beyond the cluster's room, large proposals go one at a time. A follower could refuse several at once, and
-//!   no later entry would then commit.
+//! - Large proposals that exceed the cluster's room are proposed one at a time. A follower might reject
+//!   several of them together, and then no later entry could commit.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -17,7 +18,7 @@ use instar_storage::budget::{COPIES_PER_WRITE, Work};
 
 use crate::types::Proposal;
 
-/// The limit on pending requests bounds the total of proposals up to this size.
+/// Proposals up to this size never wait. The limit on pending requests bounds their total size.
 const SMALL_BYTES: u64 = 1 << 10;
 
 pub struct LogSpace {
@@ -56,7 +57,8 @@ impl LogSpace {
         self.budget.measure();
         batch.into_iter().partition(|proposal| {
             let bytes = bytes_of(proposal);
-            // A retry would reorder the commands of a term.
+            // A command that is bound to a term cannot wait, because retrying it would reorder that term's
+            // commands.
             let must_go = bytes <= SMALL_BYTES || proposal.command.only_in_term != 0;
             let is_alone = needed_bytes <= self.budget.margin_bytes() / 8;
             let fits = must_go

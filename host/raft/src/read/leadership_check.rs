@@ -1,11 +1,12 @@
 //! Confirms with a quorum that this member still leads.
 //!
-//! Local reads, peers' reads and lease requests share one check at a time. A caller that arrives
-//! during a check waits for the next one, because a check that began before its request proves
-//! nothing about it.
+//! Only one check runs at a time, and local reads, followers' reads and lease requests share it. A caller
+//! that arrives during a check waits for the next one, because leadership may have been lost between the
+//! start of the running check and the caller's request.
 //!
-//! A follower's request carries its highest vote, which proves what its response to a heartbeat
-//! would. If that follower and the leader are a quorum, as with three voters, no heartbeat is sent.
+//! A follower's read request carries the follower's highest vote, which proves as much as its response to a
+//! heartbeat would. If that follower and the leader form a quorum, as with three voters, no heartbeat is
+//! sent.
 
 use std::sync::Arc;
 use std::time::Instant;

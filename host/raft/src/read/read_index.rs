@@ -1,9 +1,8 @@
 //! Linearizable reads, using ReadIndex only.
 //!
-//! Lease reads are not used: despite openraft's documentation, they were shown to return stale data
-//! after a voter restarts. Each round therefore hears from a quorum, and serves all reads that were
-//! waiting when it began. A follower gets the index from the leader, and waits until it has applied
-//! it.
+//! Lease reads are not used: despite openraft's documentation, they can return stale data after a voter
+//! restarts. Each round therefore contacts a quorum, and serves all reads that were waiting when the round
+//! began. A follower gets the read index from the leader, and waits until it has applied that index.
 
 use std::time::Duration;
 

@@ -1,11 +1,12 @@
 //! Executes membership changes on the leader, one at a time, and transfers leadership.
 //!
-//! A change adds or removes at most one voter, so openraft makes it in one log entry. That is safe
-//! because openraft first commits an entry of the leader's term. The leader promotes pending voters,
-//! and leaves a joint configuration, which only a leader of an earlier release can have begun.
+//! A change adds or removes at most one voter, so openraft makes it in one log entry, without joint
+//! consensus. That is safe because openraft first commits an entry of the leader's term. The leader also
+//! finishes incomplete changes: it promotes new voters that have caught up, and ends a joint configuration,
+//! which only a leader of an older release can have begun.
 //!
-//! A new voter is a Raft learner until it has caught up and published its data incarnation, so that
-//! adding it costs neither availability nor safety.
+//! A new voter is a Raft learner until it has caught up and published the ID of its data directory (its data
+//! incarnation), so that adding it costs neither availability nor safety.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -281,8 +282,8 @@ impl MembershipChanger {
             && self.transfer(successor, limits::round_trip_timeout(self.contact_timeout)).await
     }
 
-    /// Transfers leadership to a voter for its priority. Returns `None` if that was not tried, and
-    /// otherwise whether another member leads.
+    /// Transfers leadership to a voter on this member's own initiative (`placement::handover`). Returns
+    /// `None` if no transfer was attempted, and otherwise whether another member now leads.
     pub async fn hand_over(&self, to: u64, timeout: Duration) -> Option<bool> {
         let _guard = self.change_lock.try_lock().ok()?;
         let metrics = self.raft.metrics().borrow_watched().clone();
@@ -383,8 +384,8 @@ impl MembershipChanger {
         tokio::time::timeout(timeout, replaced).await.is_ok()
     }
 
-    /// Whether the other voters could elect a leader and commit without this member. A voter that only
-    /// this member's entries do not reach counts.
+    /// Whether the other voters could elect a leader and commit without this member. A voter counts even if
+    /// this member's entries do not reach it, because another leader's entries might.
     pub fn others_are_a_quorum(&self) -> bool {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let mut others = self.responding(&metrics);

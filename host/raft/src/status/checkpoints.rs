@@ -1,5 +1,5 @@
-//! Counts the *heavy* checkpoints of the state, those with many rewritten pages, so that the
-//! background work which causes them can keep to the pace of the disk.
+//! Counts the state's *heavy* checkpoints, which are those with many rewritten pages. The background work
+//! that causes them waits for them, so that it does not outpace the disk.
 
 use std::sync::Arc;
 

@@ -8,13 +8,14 @@ use tokio::sync::watch;
 pub enum EvictionReason {
     /// An operator removed it.
     Removed,
-    /// A peer has gone on without it by `--force-new-cluster`. Its own history may still be wanted.
+    /// A peer was restarted with `--force-new-cluster`, which removed this member. The operator may still
+    /// want this member's data.
     RemovedByForce,
     /// Its data directory is not the one that its peers have recorded.
     LostData,
     /// Its log lacks the entry with this index, which it has acknowledged.
     LostEntry(u64),
-    /// It was admitted, but has received nothing, and no leader calls it.
+    /// It was admitted, but has received no data, and no leader connects to it.
     NeverJoined,
 }
 

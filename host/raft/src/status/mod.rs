@@ -1,7 +1,6 @@
-//! A member's current status, in parts. A reader of one part holds only that part.
+//! A member's current status, split into parts so that each user depends only on the part that it reads.
 //!
-//! The apply thread and the task that follows openraft's metrics write it. Any thread can read it
-//! without waiting.
+//! The apply thread and `status_updater` write the status. Any thread can read it without waiting.
 
 mod checkpoints;
 mod exit;

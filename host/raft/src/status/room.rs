@@ -1,11 +1,12 @@
-//! The disk space that the cluster has for new writes, as this member knows it.
+//! The disk space that the cluster has for new writes (its *room*), as this member knows it.
 //!
-//! A write needs room on the leader and on a quorum. Heartbeat responses carry each follower's room, and
-//! heartbeats carry the result. A minority without room therefore refuses nothing, and falls behind
-//! instead (`peer_service::disk_space`). No alarm is raised, so writes resume as soon as there is room.
+//! A write needs room on the leader and on enough followers to form a quorum. Each follower reports its room
+//! in its heartbeat responses. The leader computes the cluster's room from those reports, and sends it in its
+//! heartbeats. A minority of followers with full disks therefore blocks no write, and falls behind instead
+//! (`peer_service::disk_space`). No alarm is raised, so writes resume as soon as there is room.
 //!
-//! Invariant: a reported room falls by what this member has applied since, so an old report admits no
-//! more than a new one would.
+//! Invariant: the writes that this member has applied since a report are subtracted from the reported room,
+//! so that an old report does not admit writes into space that those writes have taken.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,12 +21,13 @@ use super::members::MembershipStatus;
 use crate::limits;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A member's writes in flight take at most this part of the room, because the others write too. Small
-/// writes may take twice as much, so that a queue of large ones does not hold them up.
+/// One member's writes in flight may take the room divided by this, because other members admit writes too.
+/// Small writes may take twice as much, so that a queue of large writes does not hold them up.
 const IN_FLIGHT_DIVISOR: u64 = 4;
 const NEVER: u64 = u64::MAX;
 
-/// A room that a peer has reported, as the value of `DiskBudget::charged_bytes` at which it is used up.
+/// The room that a peer has reported. It is stored as the value that `DiskBudget::charged_bytes` will have
+/// when that room is used up, so it shrinks as this member applies writes.
 #[derive(Debug)]
 pub struct ReportedRoom(AtomicI64);
 
@@ -38,7 +40,7 @@ impl Default for ReportedRoom {
 impl ReportedRoom {
     const UNKNOWN: i64 = -1;
 
-    /// Earlier releases report nothing.
+    /// `bytes` is `None` if the peer runs an older release, which reports no room.
     pub fn set(&self, bytes: Option<u64>, budget: &DiskBudget) {
         let limit = bytes.map(|it| it.min(UNLIMITED_BYTES).cast_signed() + budget.charged_bytes());
         self.0.store(limit.unwrap_or(Self::UNKNOWN), Relaxed);
@@ -52,17 +54,20 @@ impl ReportedRoom {
     }
 }
 
-/// What the leader knows of a follower that responds. The followers that sort last complete its quorum.
+/// What the leader knows of a follower that responds. The derived order puts the best followers last: those
+/// that take entries, and among them those with the most room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FollowerRoom {
-    /// False while it needs a snapshot. That may not fit, and the writes would then need another follower.
+    /// False while the follower needs a snapshot. The snapshot may not fit on its disk, so the leader prefers
+    /// to count on other followers.
     pub takes_entries: bool,
     pub bytes: u64,
     pub id: u64,
 }
 
 impl FollowerRoom {
-    /// The room of the followers that complete the leader's quorum. `None` if it needs none, or has too few.
+    /// The least room among the best `quorum - 1` followers, which form a quorum with the leader. `None` if
+    /// the leader needs no follower, or too few respond.
     pub fn of_quorum(mut followers: Vec<Self>, quorum: usize) -> Option<u64> {
         followers.sort_unstable();
         let first = followers.len().checked_sub(quorum - 1)?;
@@ -83,13 +88,16 @@ pub struct WriteRoom {
     budget: DiskBudget,
     leader: Arc<LeaderStatus>,
     members: Arc<MembershipStatus>,
-    /// On the leader: that of the followers that complete its quorum. Elsewhere: the leader's result.
+    /// On the leader: `FollowerRoom::of_quorum`. On other members: the cluster's room, from the leader's
+    /// heartbeats.
     reported: ReportedRoom,
     in_flight_bytes: AtomicU64,
     /// Whether the cluster, and this member, have had no room for `limits::DISK_ROOM_WAIT`.
     is_full: AtomicBool,
     is_own_full: AtomicBool,
-    /// `DiskBudget::freed_bytes`, if nothing was freed in that time either.
+    /// The value of `DiskBudget::freed_bytes`, once there has been no room and no space was freed for
+    /// `limits::DISK_ROOM_WAIT`; otherwise `NEVER`. While the counter keeps this value, writes fail at once
+    /// instead of waiting.
     settled_at: AtomicU64,
 }
 
@@ -148,7 +156,8 @@ impl WriteRoom {
     /// Claims room for a write of this size, if there is some now.
     pub fn try_claim(&self, bytes: u64) -> Result<Claim<'_>, NoRoom> {
         let room = self.bytes();
-        // The reserve covers the last write, so that all sizes stop at the same point.
+        // A write may exceed the room by one margin of the reserve. Large and small writes are therefore
+        // refused from the same point on.
         if room == 0 || COPIES_PER_WRITE * bytes > room + self.budget.margin_bytes() {
             return Err(NoRoom::Full);
         }
@@ -172,7 +181,7 @@ impl WriteRoom {
         }
     }
 
-    /// What the operator must know of a lasting lack of space.
+    /// A message for the operator, if this member or the cluster has had no room for some time.
     pub fn shortage(&self) -> Option<String> {
         const REFUSED: &str = "writes that add data are refused until space is freed, or keys are \
                                deleted and compacted";
@@ -195,7 +204,7 @@ impl WriteRoom {
     }
 }
 
-/// Decides when a lack of room has lasted.
+/// Detects that there has been no room for `limits::DISK_ROOM_WAIT`, and records that in the `WriteRoom`.
 pub struct ShortageTimer {
     had_room: Instant,
     had_own_room: Instant,

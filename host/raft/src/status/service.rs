@@ -1,4 +1,5 @@
-//! Holds the conditions of this member, and what `serving` has decided from them.
+//! Holds the facts that decide whether this member serves clients (its *conditions*, such as a stalled disk),
+//! and the decision that `serving` has derived from them.
 //!
 //! Invariant: readers see the decision for the latest conditions, because both change under one lock.
 

@@ -1,9 +1,10 @@
 //! Decides whether this member serves clients, and if not, why. Nothing here waits or reads a clock.
 //!
 //! Invariants:
-//! - A state in which the member stores no entries comes before all others, because the leader must
-//!   not count on such a member.
-//! - Clients are sent away only while the leader, or a quorum of the others, reports that it serves.
+//! - If a member has several faults, one that keeps it from storing entries is reported first, because the
+//!   leader must not count on such a member for a quorum.
+//! - Clients are told to retry on another member only if they can be served there: the leader, or a quorum of
+//!   the other members, must report that it serves.
 
 use std::sync::Arc;
 

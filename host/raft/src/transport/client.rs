@@ -1,9 +1,9 @@
 //! The client for requests to peers.
 //!
-//! Each purpose has its own connection, so that a heartbeat never queues behind a snapshot. Every
-//! message carries the cluster ID, the history, and the IDs and data incarnations of both members,
-//! which the receiver checks first. A failed request is reported to openraft as `Unreachable`, which makes it
-//! back off.
+//! Each kind of traffic has its own connection, so that a heartbeat never queues behind a snapshot. Every
+//! message carries the cluster ID, the history ID, and both members' IDs and data incarnations (the IDs of
+//! their data directories), which the receiver checks first. A failed request is reported to openraft as
+//! `Unreachable`, which makes openraft back off.
 
 pub(crate) mod append;
 mod connection;
@@ -239,7 +239,8 @@ impl Peers {
         if let Ok(response) = tokio::time::timeout(overdue, &mut response).await {
             return Ok(response?.accepted);
         }
-        // The connection may be lost. It may also be slow, so it keeps the proposals that it has.
+        // The connection may be dead, so later requests use a new one. It is not closed, because it may only
+        // be slow and still deliver its proposals.
         if self.link(leader_id).disconnect_from(Purpose::Forward, &channel) {
             RarePath::ProposalsRedialled.reached();
             self.proposals.forget(leader_id);

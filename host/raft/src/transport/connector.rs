@@ -1,10 +1,10 @@
 //! Opens connections to peers, over TCP or a Unix socket, with or without TLS.
 //!
 //! Invariants:
-//! - An attempt succeeds only once the peer has responded to a first request. An address that stays
-//!   silent, or has another member, therefore loses to the next address or URL.
-//! - Each round trip has its own timeout, and a lookup has the resolver's. One deadline for all steps
-//!   would fail for ever on a slow network.
+//! - A connection attempt succeeds only once the peer has responded to a first request. If an address stays
+//!   silent, or leads to a different member, the next address or URL is therefore used.
+//! - Each round trip has its own timeout, and a DNS lookup has the resolver's timeout. With one deadline for
+//!   all steps, no attempt would ever succeed on a slow network.
 
 use std::io;
 use std::net::IpAddr;
@@ -139,7 +139,8 @@ impl PeerConnector {
         }
         attempts.extend(urls.into_iter().map(|url| self.open_url(url, target)));
         let dialled = first_to_connect(attempts).await;
-        // The member may have been copied to its new URL, so the former one must not win a race.
+        // Try the former URL only after the current ones have failed: the member may have been copied to its
+        // new URL, and the original may still run.
         if dialled.is_err()
             && let Some(former) = former
             && let Ok(dialled) = former.await

@@ -7,9 +7,10 @@
 //!
 //! Invariants:
 //! - Any byte that arrives is progress, so a slow link is never redialled.
-//! - Time counts only while the follower responds and has nothing to do, and while this member runs.
-//! - Only an acknowledged entry shows that a new connection works. A link with a wrong MTU delivers the
-//!   first bytes of each.
+//! - The timeout runs only while the follower responds to heartbeats and is not busy with earlier entries,
+//!   and while this member is not suspended.
+//! - Only an acknowledged entry shows that a new connection works, because a link with a wrong MTU still
+//!   delivers the first bytes of each connection.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +37,8 @@ pub struct Delivery {
     waited: Duration,
     /// The redials since the last acknowledgement.
     redials: u32,
-    /// A dial that is only slow proves nothing, because a lookup may take half a minute.
+    /// Whether the last dial failed. A slow dial does not count as a lack of progress, because a DNS lookup
+    /// may take half a minute.
     has_dial_failed: bool,
 }
 

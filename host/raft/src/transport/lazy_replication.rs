@@ -22,7 +22,7 @@
 //! - A commit index is never delayed.
 //! - An empty request is omitted only if a request that ends at the same entry is still unsent.
 //!
-//! Without it, the benchmark `put-1` on three members uses about 30 % more CPU per put.
+//! Without lazy replication, the benchmark `put-1` on three members uses about 30 % more CPU per put.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

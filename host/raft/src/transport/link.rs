@@ -1,11 +1,10 @@
-//! The connections to one member, whichever address it has.
+//! The connections to one peer, across changes of its address.
 //!
 //! Invariants:
-//! - A request uses only a connection on which this member has responded, or a tunnel that it has
-//!   opened.
-//! - After an update of its URLs, the old connections serve until it responds at a new one.
-//! - A dial outlives the request that began it, so a later request finds the connection open however
-//!   short its own timeout is. A second dial for a purpose begins only if the first is slow.
+//! - A request uses only a connection on which the peer has responded, or a tunnel that the peer has opened.
+//! - After the peer's URLs are updated, the old connections stay in use until the peer responds at a new URL.
+//! - A dial outlives the request that began it, so a later request finds the connection open however short
+//!   its own timeout is. A second dial for the same [`Purpose`] begins only if the first is slow.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,7 +37,8 @@ pub(super) enum Purpose {
 impl Purpose {
     /// What a follower needs to serve clients.
     const TO_LEADER: [Self; 2] = [Self::Forward, Self::Request];
-    /// A ping can queue behind any amount of data there, so heartbeats monitor them (`peer_state`).
+    /// A ping could queue behind any amount of data on these connections, so heartbeats monitor them instead
+    /// (`peer_state`).
     const BULK: [Self; 2] = [Self::Append, Self::Snapshot];
 
     pub fn ping_timeout(self, round_trip_timeout: Duration) -> Duration {
@@ -184,8 +184,8 @@ impl Link {
         dial
     }
 
-    /// Leaves the connections to URLs that the member no longer has, once it responds at one of `urls`.
-    /// A copy of it may still run at the old ones.
+    /// Drops the connections to the peer's former URLs, once it responds at one of `urls`. A copy of the peer
+    /// may still run at the former URLs.
     pub fn check_move(self: &Arc<Self>, urls: &[String], callee: impl FnOnce() -> Callee) {
         let is_former = |channel: &Channel| !is_among(channel.url(), urls);
         let mut state = self.state.lock();

@@ -1,10 +1,10 @@
 //! Bounds the age of a peer's message without synchronised clocks.
 //!
-//! TCP delivers messages sent before a partition when it heals, and a paused member reads them when
-//! it resumes. That can be minutes later, long after the client was told that its request failed.
-//! So every message carries the sender's clock, and the last value of the receiver's clock that the
-//! sender saw. The message cannot be older than that value, which the receiver compares with its
-//! own clock.
+//! TCP delivers messages that were sent before a partition once the partition heals, and a paused member
+//! reads its messages when it resumes. That can be minutes later, long after the client was told that its
+//! request failed. So every message carries the sender's clock, and echoes the last value of the receiver's
+//! clock that the sender saw. The message was sent after that value was read, so the receiver can bound the
+//! message's age with its own clock alone.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -4,7 +4,7 @@
 //! Invariants:
 //! - Bytes are sent in order: nothing is written while an earlier write is unfinished.
 //! - The other thread never waits for the socket, so a peer that does not read cannot block reads.
-//! - One task both reads and writes, as that of an HTTP/2 connection does.
+//! - The same task must both read and write the stream, as the task of an HTTP/2 connection does.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

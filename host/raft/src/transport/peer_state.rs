@@ -1,11 +1,12 @@
 //! A peer's liveness, serving state and snapshot status, based on its responses to heartbeats and vote requests.
 //!
-//! These small messages have their own connection, so they show whether the peer is alive however
-//! slow its link is. The connections for entries and snapshots rely on this instead of pings, which
-//! could queue behind their data. `delivery` finds a connection for entries that is lost by itself.
+//! These small messages have their own connection, so they show whether the peer is alive however slow its
+//! link is. The connections for entries and snapshots rely on this instead of pings, which could queue behind
+//! their data. If only the connection for entries is lost, `delivery` detects that.
 //!
-//! Bitnami's entrypoint waits for etcd's log line about the first contact with a peer, and deletes
-//! the data directory if it sees the one about a cluster ID mismatch. Both keep etcd's wording.
+//! Two log lines here must keep etcd's wording, because the entrypoint of Bitnami's image reads them. It
+//! waits for the line about the first contact with a peer, and deletes the data directory if it sees the line
+//! about a cluster ID mismatch.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -19,8 +20,8 @@ use super::error::PeerError;
 use super::rejection::Rejection;
 use crate::status::ReportedRoom;
 
-/// Followers rarely call each other, so failures that are further apart do not show one absence. It is
-/// above the timeout of any heartbeat.
+/// Failures that are further apart than this do not count as one continuous absence, because followers rarely
+/// call each other. It is longer than the timeout of any heartbeat.
 const FAILURE_GAP: Duration = Duration::from_secs(110);
 
 /// The last snapshot sent to a peer, unless the transfer failed.

@@ -1,6 +1,7 @@
 //! Why a peer rejects a member, and how that travels in a gRPC status.
 //!
-//! Invariant: the sender decides on a [`Rejection`], never on the status's message.
+//! Invariant: the rejected member acts on the decoded [`Rejection`], never directly on the text of the
+//! status.
 
 use bytes::Bytes;
 use tonic::{Code, Status};

@@ -1,9 +1,9 @@
 //! Passes a snapshot's bytes to the connection, and spills them to a file if the peer is slow.
 //!
-//! While the sender holds its view, the state cannot reuse pages and grows with every write. The
-//! sink therefore waits for the peer only as long as it keeps up with
-//! `limits::SNAPSHOT_DIRECT_RATE`. A fast peer costs the sender no disk space, and a slow one does
-//! not hold the view. If the disk has no room for the file, the sink waits for the peer instead.
+//! While the sender holds its view, the state cannot reuse pages and grows with every write. The sink
+//! therefore waits for the peer only as long as the peer keeps up with `limits::SNAPSHOT_DIRECT_RATE`, and
+//! writes the rest to a file. A fast peer costs the sender no disk space, and a slow peer does not keep the
+//! view alive. If the disk has no room for the file, the sink waits for the peer instead.
 //!
 //! Invariant: chunks are queued in the order in which they were written.
 

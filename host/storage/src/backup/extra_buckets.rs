@@ -2,8 +2,10 @@
 //! The server writes them and `instarctl` reads them. `docs/on-disk-format.md` describes the format.
 //!
 //! Invariants:
-//! - The buckets are flat, so etcd restores, defragments and saves the file without knowing them.
-//! - etcd never updates or removes them, so the manifest records the revision that they belong to.
+//! - The buckets contain no nested buckets, so etcd can restore, defragment and save the file without knowing
+//!   them.
+//! - etcd never updates or removes these buckets. Their manifest therefore records the revision that they
+//!   belong to, which shows whether etcd has written keys since.
 //! - They never contain the token-signing key.
 
 use serde::{Deserialize, Serialize};

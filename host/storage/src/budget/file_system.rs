@@ -1,6 +1,6 @@
 //! The system calls that measure, allocate and release disk space.
 //!
-//! Some file systems, such as ramfs, report no size. Their space is `None`, which callers take for enough.
+//! Some file systems, such as ramfs, report no size. Their space is `None`, which callers treat as unlimited.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -37,7 +37,8 @@ pub(super) fn space(path: &Path) -> io::Result<Option<Space>> {
         return Ok(None);
     }
     let (mut free, mut for_root) = (disk.f_bavail, 0);
-    // On other file systems, not even root can use the difference between the two counts.
+    // `f_bfree` includes the blocks that ext4 reserves for root. On other file systems, not even root can use
+    // more than `f_bavail`.
     if disk.f_bfree > disk.f_bavail && statfs(path)?.f_type as u32 == EXT4 {
         if rustix::process::geteuid().is_root() {
             let internal = EXT4_INTERNAL_BLOCKS.min(disk.f_blocks / 40);
@@ -73,7 +74,7 @@ pub(super) fn file_bytes(path: &Path) -> io::Result<u64> {
     }
 }
 
-/// Blocks beyond the length are the file system's own.
+/// The space that a file's content occupies. Blocks beyond the file's length are file system metadata.
 fn content_bytes(file: &fs::Metadata) -> u64 {
     file.len().min(file.blocks() * BLOCK_BYTES)
 }
@@ -82,7 +83,7 @@ fn content_bytes(file: &fs::Metadata) -> u64 {
 pub(super) fn create_filled(path: &Path, bytes: u64) -> io::Result<u64> {
     let file = allocation(path)?;
     match file.allocate(0..bytes) {
-        // Zeros might be compressed.
+        // Write random bytes, because the file system might compress zeros.
         Err(error) if error.kind() == ErrorKind::Unsupported => {
             let noise =
                 Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(bytes as usize));

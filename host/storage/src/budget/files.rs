@@ -1,7 +1,8 @@
-//! Files whose writes use the budget.
+//! Wraps a member's files, so that their writes go through the disk budget.
 //!
-//! A write that the file system refuses for lack of space is repeated after space was released. That is
-//! safe because it names its offset. A failed fsync is never repeated.
+//! If a write fails for lack of space, the budget releases some space to the file system and retries the
+//! write. The retry is safe because every write names its offset. A failed fsync is never retried, because
+//! the kernel may already have dropped the dirty pages.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -21,7 +22,8 @@ use super::{DiskBudget, Work, signed};
 use crate::FileOpener;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Released beyond the size of a write, for the file system's own records and for the next writes.
+/// The space that is released in addition to the size of a write, for file system metadata and the next
+/// writes.
 const EXTRA_BYTES: u64 = 64 << 10;
 
 /// The two files that a member cannot do without.
@@ -34,9 +36,10 @@ pub enum DataFile {
 /// What a file is for, which decides how much of the reserve it may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// Its writes wait for space.
+    /// The log or the state. A write to these files waits for space instead of failing.
     Essential(DataFile),
-    /// A state from a peer, without which the member cannot go on. Installing it frees the old one.
+    /// A snapshot from a peer, which the member needs in order to continue. Installing it frees the old
+    /// state.
     Replacement,
     /// Work that can be retried later.
     Optional,
@@ -73,7 +76,8 @@ impl DiskBudget {
         operation: &dyn Fn() -> io::Result<()>,
         released: &dyn Fn(u64),
     ) -> io::Result<()> {
-        // The last of the reserve is for the log, because a start stores a vote.
+        // Only the log may use the last part of the reserve, because a member cannot restart without writing
+        // its vote.
         let (file, work, kept_bytes) = match purpose {
             Purpose::Essential(DataFile::Log) => (DataFile::Log, None, 0),
             Purpose::Essential(DataFile::State) => (DataFile::State, None, self.margin_bytes() / 8),
@@ -120,7 +124,8 @@ struct BudgetedFile {
 impl BudgetedFile {
     /// Runs an operation that may allocate this range of the file.
     fn run(&self, range: Range<u64>, operation: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
-        // The file takes all that is released, before another program can. If that fails, so does the operation.
+        // Allocate all of the released space to this file at once, before another program takes it. An error
+        // is ignored here: without space, the operation itself fails.
         let take = |bytes: u64| {
             let end = (range.start + bytes).min(self.file.len().unwrap_or(0));
             if end > range.end {
@@ -145,7 +150,8 @@ impl BudgetedFile {
         result
     }
 
-    /// A state file that was replaced must not wait, because closing it is what frees space.
+    /// Whether a write waits for space. A write to a replaced state file must not, because that would keep
+    /// the file from being closed, and closing it frees its space.
     fn may_wait(&self) -> bool {
         let is_replaced =
             self.state_number.is_some_and(|it| it < self.budget.0.state_files.load(Relaxed));
@@ -162,7 +168,8 @@ impl StorageBackend for BudgetedFile {
         self.file.read(offset, out)
     }
 
-    /// A state file may stay longer than redb asks. redb takes the rest for free pages when it opens the file.
+    /// A state file may be left longer than redb asks (`keeps_space`). When redb next opens the file, it
+    /// treats the excess as free pages.
     fn set_len(&self, mut len: u64) -> io::Result<()> {
         if self.state_number.is_some() && self.budget.keeps_space() {
             len = len.max(self.allocation.bytes()? / PAGE_BYTES * PAGE_BYTES);

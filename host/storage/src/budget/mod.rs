@@ -1,13 +1,21 @@
-//! The disk space of a member. Everything that writes to its volumes asks here.
+//! The disk budget: tracks a member's disk space, and decides which work may use it. All code that writes to
+//! the member's volumes asks the budget first, so that a member with a full disk can still free space.
 //!
-//! A *reserve* on each volume is for work that must go on: deletes, compactions, checkpoints and restarts. The
-//! rest is *room* for new data. `space` has the arithmetic, `volume` measures, and `files` handles a write that
-//! finds no space.
+//! Terms:
+//! - The *reserve* is space on each volume that is kept for work that must not fail: deletes, compactions,
+//!   checkpoints and restarts.
+//! - The *room* is the available space beyond the reserve. Writes that add data may use only the room.
+//! - A *margin* is the unit of the thresholds: 4 MiB, or less on a small volume
+//!   (`limits::DISK_MARGIN_BYTES`).
+//!
+//! `space` has the arithmetic, `volume` measures a file system, and `files` handles a write that fails for
+//! lack of space.
 //!
 //! Invariants:
-//! - The budget is local, and decides the result of no log entry.
+//! - The budget differs between members, so it never decides the result of applying a log entry.
 //! - A file system that reports no size has unlimited room.
-//! - Asking for the room makes no system call. Between two measurements, it falls by what is charged.
+//! - Reading the room makes no system call. Between two measurements, the room is estimated by subtracting
+//!   what has been written since the last one (`charged_bytes`).
 
 mod file_system;
 mod files;
@@ -37,46 +45,48 @@ pub use self::space::{Level, Work};
 use self::volume::{Measured, Volume};
 use crate::{MustEnd, NoSpace, limits};
 
-/// The room of a volume without a size. Sums of it do not overflow.
+/// The room of a volume that reports no size. It is small enough to be added up without overflow.
 pub const UNLIMITED_BYTES: u64 = 1 << 60;
-/// A byte that is written takes space in the log, and in the state.
+/// Each byte that a client writes is stored twice: in the log, and in the state.
 pub const COPIES_PER_WRITE: u64 = 2;
 
-/// Clones are the same budget. The default one is unlimited.
+/// A member's disk budget. Clones share one budget. The default budget is unlimited.
 #[derive(Debug, Clone, Default)]
 pub struct DiskBudget(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// That of the state first, and that of the log last. They may be one.
+    /// The state's volume first, and the log's volume last. There is only one account if they share a volume.
     accounts: Vec<Account>,
     state_path: PathBuf,
     /// `--quota-backend-bytes`, unless the quota is disabled.
     quota_bytes: Option<u64>,
-    /// What was put in the state since the start, and the part of that which is on disk.
+    /// The bytes put into the state since the process started, and how many of them a checkpoint has
+    /// persisted.
     put_bytes: AtomicU64,
     stored_bytes: AtomicU64,
-    /// What was removed from the state since the start, or packed more densely.
+    /// The bytes freed in the state since the process started, by deleting or repacking rows.
     freed_bytes: AtomicU64,
     /// Whether work was refused since the state last looked for its free pages.
     has_refused_work: AtomicBool,
     pins: Pins,
     is_running: AtomicBool,
     waiting_writes: AtomicU64,
-    /// How many state files were opened. Only the last is the member's state.
+    /// How many times a state file was opened. Only the file that was opened last is the member's current
+    /// state.
     state_files: AtomicU64,
     /// The size of all `ScratchFile`s.
     scratch_bytes: AtomicU64,
 }
 
-/// A volume, and the numbers of its `Space`.
+/// A volume, and the inputs from which its `Space` is computed.
 #[derive(Debug)]
 struct Account {
     directory: PathBuf,
     volume: Mutex<Volume>,
     /// `None` if the size of the volume is unknown.
     measured: Mutex<Option<Measured>>,
-    /// The value of `charged_bytes` at which nothing is available.
+    /// The value that `charged_bytes` will have when the volume's available space is used up.
     limit: AtomicI64,
     tombstone_bytes: AtomicU64,
     margin_bytes: AtomicU64,
@@ -95,10 +105,10 @@ impl Account {
     }
 }
 
-/// The figures of the volume with the least room.
+/// The measurements of the volume with the least room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Figures {
-    /// The least of any volume.
+    /// The least free space on any of the volumes.
     pub free_bytes: u64,
     pub reserve_bytes: u64,
     /// Negative once the reserve is in use.
@@ -142,7 +152,8 @@ impl DiskBudget {
         Vec::from_iter(self.0.accounts.iter().map(maintain)).into_iter().collect()
     }
 
-    /// Measures the volumes. `None` if the size of none is known; `maintain` reports why.
+    /// Measures the volumes. Returns `None` if no volume's size is known. Errors are left to `maintain` to
+    /// report.
     pub fn measure(&self) -> Option<Figures> {
         let figures = Vec::from_iter(self.0.accounts.iter().filter_map(|account| {
             let free_bytes = self.measure_one(account).ok()??.free;
@@ -192,12 +203,14 @@ impl DiskBudget {
         self.account(file).and_then(|it| *it.measured.lock()).unwrap_or_default()
     }
 
-    /// The most that the writes since the start can have taken. It grows alike on all members.
+    /// An upper bound on the disk space taken by the writes since the process started. All members apply the
+    /// same writes, so this counter grows at the same rate on each, and can also be used to update a peer's
+    /// room.
     pub fn charged_bytes(&self) -> i64 {
         signed(COPIES_PER_WRITE * self.put_bytes())
     }
 
-    /// The room for writes, which need both files.
+    /// The room for client writes. A write goes to both the state and the log, so the smaller room counts.
     pub fn room_bytes(&self) -> u64 {
         self.room_for(DataFile::State).min(self.room_for(DataFile::Log))
     }
@@ -217,7 +230,8 @@ impl DiskBudget {
         margins.min().unwrap_or(limits::DISK_MARGIN_BYTES)
     }
 
-    /// The room below which estimates are too coarse: the disk is then measured more often, and each write is checked.
+    /// Below this much room, the disk is *tight*: estimates are too coarse, so the disk is measured more
+    /// often and each write is checked.
     pub fn tight_bytes(&self) -> u64 {
         limits::DISK_TIGHT_MARGINS * self.margin_bytes()
     }
@@ -226,13 +240,14 @@ impl DiskBudget {
         self.room_bytes() < self.tight_bytes()
     }
 
-    /// Whether the state file must keep its space, because other programs are about to fill its volume.
+    /// Whether the state file must not shrink. That is so on a nearly full volume that other programs share,
+    /// because they would take the space that the file gives up.
     pub fn keeps_space(&self) -> bool {
         let Measured { is_shared, free, .. } = self.measured(DataFile::State);
         is_shared && free < self.tight_bytes()
     }
 
-    /// False if a file system gives the reserve's files no space.
+    /// False if the reserve's files occupy no space, as on ZFS, and so keep nothing from other programs.
     pub fn holds_reserve(&self) -> bool {
         self.0.accounts.iter().all(|it| it.volume.lock().holds_reserve())
     }
@@ -242,7 +257,8 @@ impl DiskBudget {
         self.0.accounts.iter().try_for_each(|account| self.require(account, work, bytes))
     }
 
-    /// Like `check`, for a file beside the state.
+    /// Like `check`, but only for the state's volume, which also holds snapshots and other copies of the
+    /// state.
     pub fn check_copy(&self, work: Work, bytes: u64) -> Result<(), NoSpace> {
         self.account(DataFile::State).map_or(Ok(()), |account| self.require(account, work, bytes))
     }
@@ -250,7 +266,7 @@ impl DiskBudget {
     fn require(&self, account: &Account, work: Work, bytes: u64) -> Result<(), NoSpace> {
         let missing = || signed(bytes) - self.space(account).usable(work);
         if missing() > 0 {
-            // An error leaves the volume unlimited, and `maintain` reports it.
+            // After an error, the volume counts as unlimited. `maintain` reports the error.
             drop(self.measure_one(account));
         }
         let Ok(missing_bytes @ 1..) = u64::try_from(missing()) else { return Ok(()) };
@@ -258,7 +274,9 @@ impl DiskBudget {
         Err(NoSpace { directory: account.directory.clone(), missing_bytes })
     }
 
-    /// Like `check_copy`, for files that do not use this budget, and so need the space to be free.
+    /// Like `check_copy`, and also returns unused parts of the data files to the file system until `bytes`
+    /// are free. It is for files that are not opened through this budget, whose writes cannot release space
+    /// themselves.
     pub fn make_room(&self, bytes: u64) -> io::Result<()> {
         self.check_copy(Work::AddData, bytes)?;
         let Some(account) = self.account(DataFile::State) else { return Ok(()) };
@@ -268,7 +286,8 @@ impl DiskBudget {
         Ok(())
     }
 
-    /// What the member's files may still grow by under the manual's rule for the size of a volume.
+    /// How much the member's files may still grow before they exceed the volume size that the manual
+    /// recommends for the quota (`limits::DISK_QUOTAS`).
     pub fn allowance_bytes(&self) -> u64 {
         let Some(quota_bytes) = self.0.quota_bytes else { return UNLIMITED_BYTES };
         let bound =
@@ -278,15 +297,16 @@ impl DiskBudget {
         bound.saturating_sub(used + reserve).min(UNLIMITED_BYTES)
     }
 
-    /// Checks that old views may go on keeping `pinned_bytes` from being reused. One that pins little may
-    /// always, so that a full member can be backed up.
+    /// Checks that old views may go on pinning `pinned_bytes`, which the state cannot reuse meanwhile. A
+    /// small amount is always allowed, so that a member with a full disk can be backed up.
     pub(crate) fn check_pinned(&self, pinned_bytes: u64) -> Result<(), MustEnd> {
         let margin = self.margin_bytes();
         if pinned_bytes <= margin / 4 {
             return Ok(());
         }
         self.check_copy(Work::AddData, margin)?;
-        // A file that has reached the bound earlier has free pages for a quota's worth.
+        // At the recommended volume size, views may still pin up to one quota: a state file that grew to this
+        // size earlier has that many free pages.
         let unused_log_bytes =
             self.measured(DataFile::Log).occupied[1] - self.in_use_bytes(DataFile::Log);
         let is_at_bound =
@@ -298,7 +318,7 @@ impl DiskBudget {
         }
     }
 
-    /// Only in a running member does a write that finds no space wait for it. Otherwise it fails.
+    /// Sets whether a write that finds no space waits for space, as it does in a running member, or fails.
     pub fn set_running(&self, is_running: bool) {
         self.0.is_running.store(is_running, Relaxed);
     }
@@ -311,7 +331,8 @@ impl DiskBudget {
         self.0.waiting_writes.load(Relaxed) > 0
     }
 
-    /// A counter that grows while the state frees space, before that shows in the room.
+    /// A counter of the bytes that the state has freed. It grows before the room does, so it shows that room
+    /// is coming.
     pub fn freed_bytes(&self) -> u64 {
         self.0.freed_bytes.load(Relaxed)
     }
@@ -341,7 +362,7 @@ impl DiskBudget {
         self.0.put_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Takes an earlier value of `put_bytes`.
+    /// Records that the state is on disk up to the moment at which `Self::put_bytes` returned this value.
     pub(crate) fn note_stored(&self, put_bytes: u64) {
         self.0.stored_bytes.fetch_max(put_bytes, Relaxed);
     }
@@ -350,7 +371,8 @@ impl DiskBudget {
         self.0.freed_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Takes the free pages in the first `length` bytes of the state file. Nothing may be writing to that file.
+    /// Records `parts` as the free pages among the first `length` bytes of the state file. The caller must
+    /// ensure that no thread is writing to the file.
     pub(crate) fn set_free_pages(&self, length: u64, mut parts: Vec<Range<u64>>) -> io::Result<()> {
         let Some(account) = self.account(DataFile::State) else { return Ok(()) };
         // The file may be longer than redb knows (`keeps_space`).
@@ -369,7 +391,8 @@ impl DiskBudget {
         }
     }
 
-    /// Holes may be punched in `parts` of the log until the next call, which the log makes before it writes there.
+    /// Records `parts` as the log's free segments, in which the budget may punch holes. The log must call
+    /// this again, without a segment, before it writes to that segment.
     pub(crate) fn set_free_segments(&self, length: u64, parts: Vec<Range<u64>>) -> io::Result<()> {
         let set =
             |account: &Account| account.volume.lock().set_unused(DataFile::Log, length, parts);
@@ -377,7 +400,8 @@ impl DiskBudget {
     }
 }
 
-/// Checks that `bytes` fit in a directory that is no member's, but may be on the volume of one.
+/// Checks that `bytes` fit in a directory outside the data directory, such as an archive. The directory may
+/// share a volume with a member, so `limits::DISK_SHARED_BYTES` must stay free.
 pub fn check_shared(directory: &Path, bytes: u64) -> io::Result<()> {
     let Some(space) = file_system::space(directory)? else { return Ok(()) };
     let needed = bytes.saturating_add(limits::DISK_SHARED_BYTES.min(space.total_bytes / 4));

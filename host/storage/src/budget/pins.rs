@@ -1,7 +1,8 @@
-//! Estimates the disk space that old views of the state keep from being reused.
+//! Estimates the disk space that old views of the state *pin*: redb cannot reuse a page while a view may read
+//! it.
 //!
-//! The state counts the bytes of the pages that it replaces or frees. A view pins all that were counted
-//! after it was taken.
+//! The state keeps a running total of the bytes in the pages that it replaces or frees. A view pins the
+//! amount by which this total has grown since the view was taken.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ impl Pins {
         Pin { pins: self.clone(), taken_at }
     }
 
-    /// All that was replaced so far, and that no view reads. It never decreases.
+    /// The total size of the replaced pages that no view can read any more. It never decreases.
     pub fn unpinned_bytes(&self) -> u64 {
         self.0.lock().unpinned_bytes()
     }

@@ -10,7 +10,8 @@ use super::file_system::{self, is_full};
 use crate::file::{if_found, names_in};
 use crate::private::create_private_directory;
 
-/// The directory of the files in `member`, and the extension of the one beside a log on another volume.
+/// The name of the reserve's directory in `member`. For a log on another volume, it is the extension of a
+/// second such directory next to the log.
 pub(crate) const RESERVE: &str = "reserve.d";
 
 /// Deletes the reserve in this directory.
@@ -59,7 +60,7 @@ impl Reserve {
         self.files.iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// Adds or deletes files until they occupy about `wanted` bytes. `free` is what may be added.
+    /// Adds or deletes files until they occupy about `wanted` bytes. Adds at most `free` bytes.
     pub fn refill(&mut self, wanted: u64, free: u64, smallest_file: u64) -> io::Result<()> {
         let single_file = single_file(&self.directory);
         let can_split =
@@ -69,7 +70,8 @@ impl Reserve {
         }
         let mut missing = wanted.saturating_sub(self.bytes()).min(free);
         while missing >= smallest_file && self.last_refill != Refill::HoldsNothing {
-            // Few files make a large reserve, and those that are released first are small.
+            // Large files come first, so that a large reserve needs few files. The last files are small,
+            // because they are released first.
             let bytes = smallest_file * (missing / (32 * smallest_file)).max(1);
             self.last_refill = self.add(bytes)?;
             if self.last_refill == Refill::Refused {

@@ -1,17 +1,18 @@
 //! The arithmetic of the disk budget: how much of a volume each kind of work may use.
 //!
-//! Every decision about disk space follows from `Space::usable`. Each kind of work must leave a part of the
-//! reserve, and the work that frees space must leave the least.
+//! Every decision about disk space follows from `Space::usable`. Each kind of work must leave a different
+//! amount of the reserve untouched. Writes that add data must leave all of it. Work that frees space may use
+//! nearly all of it, so that a full member can recover.
 
 use crate::limits;
 
 /// What a member knows of one volume, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Space {
-    /// The free space, the reserve's files, and the unused parts of the log and the state. It is negative if writes
-    /// in flight may need more than that.
+    /// The sum of the free space, the reserve's files, and the unused parts of the log and the state. It is
+    /// negative if the writes since the last measurement may need more than that sum.
     pub available: i64,
-    /// About what deleting every key adds to the state.
+    /// An estimate of the space that deleting every key would take, because each delete adds a tombstone.
     pub tombstones: i64,
     /// See `limits::DISK_MARGIN_BYTES`.
     pub margin: i64,
@@ -20,13 +21,14 @@ pub(super) struct Space {
 /// A kind of work that takes disk space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
-    /// A write that grows the store, or a copy that can be made later. What it may use is the member's *room*.
+    /// A write that grows the store, or a copy that can be made later. The space that such work may use is
+    /// the member's *room*.
     AddData,
-    /// Large entries of the log, whether or not they add data.
+    /// Appending entries to the log, whether or not they add data. This may use half of the fixed reserve.
     Append,
-    /// Entries that a full cluster cannot commit without this follower.
+    /// Appending entries that a cluster without room cannot commit without this follower.
     CompleteQuorum,
-    /// Small entries in a full cluster, such as deletes, and a snapshot that replaces the state.
+    /// Appending small entries, such as deletes, in a cluster without room, or receiving a snapshot.
     Recover,
 }
 
@@ -38,7 +40,7 @@ pub enum Level {
     Low,
     /// There is no room, so writes that add data are refused.
     Full,
-    /// Half of the fixed reserve is used too, so a follower stops following.
+    /// Half of the fixed reserve is used too, so a follower stops accepting entries, except to recover.
     Exhausted,
 }
 

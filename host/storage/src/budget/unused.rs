@@ -1,8 +1,8 @@
-//! The parts of the log or the state file that hold no data. They count as free space, and are returned to the
-//! file system when a write needs that.
+//! The list of the parts of the log or the state file that hold no data. These parts count as free space.
+//! When a write finds no space, they are returned to the file system by punching holes.
 //!
-//! Invariant: a part leaves the list before anything is written to it. Its owner locks the list, so no hole can
-//! be punched in data.
+//! Invariant: a part is removed from the list before anything is written to it. Removing a part and punching
+//! a hole both happen under the volume's lock, so no hole is ever punched in data.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -19,7 +19,7 @@ pub(super) struct Unused {
     parts: BTreeMap<u64, u64>,
     /// The parts before this offset have not been released.
     released_from: u64,
-    /// The length of the file when the list was made, and at most how much of the file holds data now.
+    /// The length of the file when the list was made, and an upper bound on the bytes that hold data now.
     length: u64,
     in_use_bytes: u64,
     /// False on a file system that cannot punch holes, such as NFS before 4.2.
@@ -32,7 +32,7 @@ impl Unused {
         Self { file, parts, released_from: 0, length: 0, in_use_bytes: u64::MAX, can_release: true }
     }
 
-    /// All of the first `length` bytes but these parts may hold data.
+    /// Replaces the list. Everything else in the file's first `length` bytes may hold data.
     pub fn set(&mut self, length: u64, parts: Vec<Range<u64>>) {
         self.parts = parts.into_iter().map(|part| (part.start, part.end)).collect();
         assert!(
@@ -55,13 +55,13 @@ impl Unused {
         self.in_use_bytes = self.in_use_bytes.saturating_add(added_bytes);
     }
 
-    /// The part of the space that the file occupies which holds no data.
+    /// How many of the file's `occupied_bytes` hold no data.
     pub fn bytes(&self, occupied_bytes: u64) -> u64 {
         occupied_bytes.saturating_sub(self.in_use_bytes)
     }
 
-    /// Returns about `wanted_bytes` to the file system, or what there is. The last parts go first, because those
-    /// are reused last.
+    /// Returns up to about `wanted_bytes` to the file system. The parts at the end of the file go first,
+    /// because they would be reused last.
     pub fn release(&mut self, wanted_bytes: u64) -> io::Result<u64> {
         let (before, mut freed) = (self.file.bytes()?, 0);
         while self.can_release
@@ -70,7 +70,7 @@ impl Unused {
         {
             match self.file.punch_hole(start..end) {
                 Err(error) if error.kind() == ErrorKind::Unsupported => self.can_release = false,
-                // A hole can need a block for the file system's records.
+                // Punching a hole can itself need a block, for file system metadata.
                 Err(error) if is_full(&error) => break,
                 punched => self.released_from = punched.map(|()| start)?,
             }

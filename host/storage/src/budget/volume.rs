@@ -1,6 +1,9 @@
-//! One file system that a member uses: measures it, and moves space to the file that needs it.
+//! One file system that a member uses: measures its space, and releases the member's spare space when a write
+//! needs it.
 //!
-//! Space moves only when a write has found none, so what the member has freed stays its own until then.
+//! Spare space (unused parts of the data files, and the reserve's files) goes back to the file system only
+//! after a write has failed for lack of space. Until then the member keeps it, so that other programs cannot
+//! take it.
 
 use std::io;
 use std::ops::Range;
@@ -14,12 +17,13 @@ use super::reserve::{Refill, Reserve};
 use super::unused::Unused;
 use crate::limits;
 
-/// The reserve's files also hold the space for tombstones once less than this part of the volume is free.
-/// Other programs share a volume if they use more than this part of it.
+/// Two thresholds are the volume's size divided by this. With less free space than that, the reserve's files
+/// also cover the space for tombstones. If other programs use more than that, the volume counts as shared.
 const VOLUME_DIVISOR: u64 = 10;
 const RESERVE_FILES_PER_MARGIN: u64 = 8;
 
-/// Its owner locks it, so that no space is counted twice while it moves.
+/// Its `Account` keeps it under a lock, so that a measurement cannot count space twice while it is being
+/// released.
 #[derive(Debug)]
 pub(super) struct Volume {
     /// The data files that are on this volume, by `DataFile`.
@@ -78,7 +82,7 @@ impl Volume {
         Ok(())
     }
 
-    /// The list of the state file.
+    /// The list of the state file's unused parts.
     pub fn free_pages(&mut self) -> &mut Option<Unused> {
         &mut self.unused[DataFile::State as usize]
     }
@@ -91,7 +95,8 @@ impl Volume {
             occupied[at] = self.paths[at].as_deref().map_or(Ok(0), file_system::file_bytes)?;
             let unused_bytes = unused.map_or(0, |it| it.bytes(occupied[at]));
             in_use[at] = occupied[at] - unused_bytes;
-            // New data stays in the state, so the log's segments are room only if they can move there.
+            // New data ends up in the state. If the log is on the state's volume, its free segments therefore
+            // count as available only if the file system can take them back.
             if file == DataFile::State
                 || self.paths[0].is_none()
                 || unused.is_some_and(|it| it.can_release)
@@ -103,7 +108,8 @@ impl Volume {
         if self.reserve.last_refill != Refill::Refused {
             available = available.saturating_add(space.free_bytes);
         }
-        // Once root has used its own blocks, the space that is released goes to those first.
+        // If root has used the blocks that ext4 reserves for it, any space that is released refills those
+        // blocks first, and this process cannot use it.
         self.root_bytes = if space.free_bytes > 0 {
             space.root_bytes
         } else {
@@ -124,8 +130,8 @@ impl Volume {
         }))
     }
 
-    /// Brings the reserve's files to their size, as far as the free space allows. One margin of the reserve
-    /// stays outside them, for small files and the file system's own records.
+    /// Resizes the reserve's files, as far as the free space allows. One margin of the reserve is left as
+    /// plain free space, for small files and file system metadata.
     pub fn refill(&mut self, measured: &Measured, tombstone_bytes: u64) -> io::Result<()> {
         let Measured { total, free, margin, .. } = *measured;
         let mut wanted = (limits::DISK_RESERVE_MARGINS - 1) * margin;
@@ -136,7 +142,7 @@ impl Volume {
         let smallest_file =
             (margin / RESERVE_FILES_PER_MARGIN).next_multiple_of(file_system::PAGE_BYTES);
         if self.reserve.last_refill == Refill::Refused {
-            // Only an attempt shows whether the file system allocates again.
+            // Try to add a file, because only an attempt shows whether the file system allocates space again.
             wanted = wanted.max(self.reserve.bytes() + smallest_file);
         }
         self.reserve.refill(
@@ -146,8 +152,9 @@ impl Volume {
         )
     }
 
-    /// Gives some space to the file system: an unused part of the log or the state, or else a file of the reserve, as
-    /// long as `kept_bytes` of the reserve stay. Returns the bytes, or 0 if nothing is left to give.
+    /// Returns some space to the file system: unused parts of the log or the state, or else one file of the
+    /// reserve, provided that the reserve is larger than `kept_bytes`. Returns the bytes released, or 0 if
+    /// there are none left.
     pub fn release(&mut self, wanted_bytes: u64, kept_bytes: u64) -> io::Result<u64> {
         for unused in self.unused.iter_mut().flatten() {
             if let freed @ 1.. = unused.release(wanted_bytes)? {

@@ -1,9 +1,9 @@
 //! Corrects single flipped bits while the log is opened, by trying bits until the checksum
 //! matches. A frame's Hamming code says which bit of its records to try.
 //!
-//! The checksums have 64 bits, so a match is the original. This also distinguishes a flipped bit in
-//! an unsealed last frame from a torn write. A torn frame that lacks just one bit is completed,
-//! which is as safe as dropping it.
+//! The checksums have 64 bits, so bytes that match after a correction are the original bytes. This also
+//! distinguishes a flipped bit in an unsealed last frame from a torn write. If a torn frame differs from the
+//! complete one in just one bit, it is completed, which is as safe as dropping it.
 //!
 //! Corrections stay in memory until the whole log has been accepted, so a rejected log is not
 //! modified.

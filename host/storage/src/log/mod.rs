@@ -10,8 +10,8 @@
 //! returns. Segments whose entries are all purged are reused.
 //!
 //! Invariants:
-//! - A seal follows the last frame once that is durable, so that damage to the frame is not
-//!   mistaken for a torn write. The seal is not synced, and the next frame overwrites it.
+//! - Once the last frame is durable, a marker (the *seal*) is written after it, so that later damage to the
+//!   frame is not mistaken for a torn write. The seal is not synced, and the next frame overwrites it.
 //! - Sectors with acknowledged data are not rewritten until that data is purged.
 //! - The caller must purge only entries that the durable state (`State::persist`) covers. The log
 //!   cannot check this.

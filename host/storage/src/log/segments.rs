@@ -43,7 +43,7 @@ impl Segments {
         self.end
     }
 
-    /// The parts of the free segments that recovery does not need. It needs the head of every segment.
+    /// The parts of the free segments that recovery does not need. Recovery needs the head of every segment.
     pub fn unused(&self) -> Vec<Range<u64>> {
         self.free.iter().map(|extent| extent.offset + SECTOR_BYTES..extent.end()).collect()
     }

@@ -5,19 +5,20 @@
 //! blocks, and the row holds a pointer. A value fills the rest of the open block, then takes blocks
 //! of its own, and leaves its remainder in a new open block.
 //!
-//! A block is deleted with the last value in it. Until then its unused bytes are counted in a table
-//! of their own, so that deleting a value rewrites no block. A defragmentation recovers them.
+//! A block is deleted when the last value in it is deleted. Until then, its unused bytes are counted in a
+//! separate table, so that deleting a value rewrites no block. A defragmentation recovers those bytes.
 //!
-//! From format 3 on, each value is compressed by itself (`value`). Compressing whole blocks would save
-//! more, but a list reads scattered values, and would decompress a block for each.
+//! From format 3 on, each value is compressed separately (`value`). Compressing whole blocks would save more,
+//! but a range request reads scattered values, and would have to decompress a block for each.
 //!
-//! From format 4 on, a pointer also has its value's CRC, so that a compaction can hash the value without
-//! reading it. A value that was copied in compressed form has none.
+//! From format 4 on, a pointer also holds its value's CRC, so that a compaction can hash the value without
+//! reading it. A value that was copied in compressed form, as from a snapshot, has no CRC.
 //!
 //! Invariants:
-//! - A stored value is a pointer if it has a length of a pointer and begins with the file's marker.
-//!   The marker is random, and is chosen after all rows of format 1 were written. A later value
-//!   that looks like a pointer is stored in a block, however short it is.
+//! - A row holds a pointer if its bytes have one of the lengths of a pointer, and begin with the file's
+//!   *marker*. The marker is random, and is chosen after all rows of format 1 were written, so those rows
+//!   cannot contain it on purpose. A later value that looks like a pointer is stored in a block, however
+//!   short it is.
 //! - Block numbers are never reused, and only the open block is ever rewritten.
 
 use std::collections::BTreeMap;
@@ -45,14 +46,15 @@ const UNUSED: TableDefinition<'static, Number, u32> = TableDefinition::new("bloc
 pub(super) const PACKED_FROM_BYTES: usize = 512;
 /// What redb adds to a page with one block: a header, the key and the value's length.
 const PAGE_OVERHEAD_BYTES: usize = 16;
-/// The size of a block that values share. A smaller one takes more reads for each value, and a
-/// larger one longer reads.
+/// The size of a block that several values share. Smaller blocks would need more reads per value, and larger
+/// blocks would make each read longer.
 const SHARED_BYTES: usize = (8 << 10) - PAGE_OVERHEAD_BYTES;
 /// The largest page for a part of one value.
 const LARGEST_PAGE_BYTES: usize = 64 << 10;
 
 pub(super) type Marker = [u8; 8];
-/// A pointer to a compressed value has four more, and one with a CRC eight.
+/// The size of a plain pointer. A pointer to a compressed value has 4 bytes more, and one with a CRC has 8
+/// more.
 const POINTER_BYTES: usize = 22;
 
 /// The location of a value.
@@ -310,7 +312,7 @@ impl<'t> BlockWriter<'t> {
         let mut open = std::mem::take(&mut self.open);
         let number = self.packing.block;
         if !open.is_empty() {
-            // At its full size, it keeps a page of its own.
+            // Pad the open block to its full size, so that redb keeps it in a page of its own.
             open.resize(SHARED_BYTES, 0);
             self.blocks()?.insert(&number.to_be_bytes(), open.as_slice()).map_err(failed)?;
         }

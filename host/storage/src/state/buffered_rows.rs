@@ -1,4 +1,5 @@
-//! The committed writes to one durable table that a view's transaction of the file does not have.
+//! Committed writes to one durable table that are not yet in the redb transaction that a view reads. The view
+//! layers them over the file's rows (see `write_buffer`).
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -172,7 +173,7 @@ impl BufferedRows {
         self.0.iter().filter_map(Layer::first).min()
     }
 
-    /// The number of writes, with those that later ones hide.
+    /// The number of writes, including those that later writes hide.
     pub(super) fn writes(&self) -> usize {
         self.0.iter().map(Layer::len).sum()
     }

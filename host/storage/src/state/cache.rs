@@ -1,12 +1,14 @@
-//! Lets the page cache grow with the file. `free_pages` opens the file again in the same way.
+//! Lets redb's page cache grow with the state file, by reopening the file. `free_pages` also uses the
+//! reopening.
 //!
-//! redb fixes the size of its cache when it opens a file. So the state opens the same file again, as it
-//! would after a crash, while old views go on reading through the earlier instance of redb.
+//! redb fixes the size of its cache when it opens a file. To change the size, the state opens the same file
+//! with a second instance of redb, as it would after a crash. Old views go on reading through the first
+//! instance.
 //!
 //! Invariants:
-//! - That happens only if the last transaction is a checkpoint, and no view reads an earlier one. Both
-//!   instances then agree on the pages that are in use.
-//! - The earlier instance writes nothing more (`revocable`), and the later one keeps that checkpoint's
+//! - The file is reopened only if the last transaction is a checkpoint, and no view reads an earlier
+//!   transaction. Both instances then agree on which pages are in use.
+//! - The old instance writes nothing more (`revocable`). The new instance does not reuse that checkpoint's
 //!   pages until the old views are dropped.
 
 use std::ops::RangeInclusive;
@@ -51,7 +53,7 @@ impl State {
 
     /// Whether the last transaction is a checkpoint, and no view reads an earlier one.
     pub(super) fn is_only_at_checkpoint(&mut self) -> Result<bool, StorageError> {
-        // Under constant writes, the queue would never be empty.
+        // Wait for a queued checkpoint, because under constant writes the queue would never be found empty.
         if self.queue.has(Kind::Checkpoint) {
             self.wait_until_written()?;
         }

@@ -1,9 +1,9 @@
 //! The list of durable tables that is recorded in the state file.
 //!
-//! A state machine that is activated at run time can add tables that the next caller of
-//! `State::open` does not know. An empty table is equivalent to a missing one, so it gives way to
-//! another with its ID or name: that happens after a rollback. A table with rows is never dropped.
-//! The list is not recorded while a new file has only the tables that it was opened with.
+//! A state machine that is activated at run time can add tables that the next caller of `State::open` does
+//! not know, so the file must list them. An empty table is equivalent to a missing one. It may therefore be
+//! dropped when another table needs its ID or name, as can happen after a rollback. A table with rows is
+//! never dropped. A new file has no list as long as it has only the tables that it was opened with.
 
 use redb::{ReadableTable, ReadableTableMetadata, Table, TableDefinition, WriteTransaction};
 
@@ -76,7 +76,8 @@ pub(super) fn joined(
     Ok(all)
 }
 
-/// `own` without the empty durable tables that keep `wanted` from being added. The host's table stays.
+/// Returns `own`. If `wanted` conflicts with it, the empty durable tables that are not wanted are left out,
+/// except for the host's table.
 pub(super) fn with_room_for(
     own: &[TableSpec],
     wanted: &[TableSpec],

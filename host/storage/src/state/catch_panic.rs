@@ -1,9 +1,9 @@
 //! Turns redb's panics into errors.
 //!
-//! Damaged pages never reach redb (see `pages`). But a file can be inconsistent although all of its
-//! checksums match, and redb asserts its assumptions. Inside `guarded`, a failed assertion becomes
-//! a one-line error. So does one of this crate's, which therefore asserts outside `guarded` where
-//! it can.
+//! Damaged pages never reach redb (see `pages`). But a file can be inconsistent although all of its checksums
+//! match, and redb then fails an assertion. Inside `guarded`, that panic becomes a one-line error that
+//! reports a corrupt file. A failed assertion of this crate would be reported in the same way, so this crate
+//! asserts outside `guarded` where it can.
 //!
 //! If redb panics again while it unwinds, Rust aborts the process. The panic hook prints the error
 //! and exits before that happens.
@@ -29,8 +29,8 @@ pub(super) fn guarded<T>(
         .unwrap_or_else(|_| Err(StorageError::corrupt(file, "its content is inconsistent")))
 }
 
-/// Waits inside `guarded`. The threads of a simulation share their thread-locals, so the panics of others
-/// would otherwise go unreported meanwhile.
+/// Suspends `guarded` while `wait` blocks. The threads of a simulation share their thread-locals, so a panic
+/// of another thread would otherwise go unreported during the wait.
 pub(super) fn unguarded<T>(wait: impl FnOnce() -> T) -> T {
     let outer = EXPECTED.replace(false);
     let result = wait();

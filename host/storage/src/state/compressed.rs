@@ -1,5 +1,6 @@
-//! Compresses the large values of a transaction before it begins. Only one transaction runs at a time,
-//! but several can do this at once. The file is the same as if `blocks` had compressed them.
+//! Compresses the large values of a transaction before the transaction begins. redb runs only one write
+//! transaction at a time, but several threads can compress in parallel. The resulting file is the same as if
+//! `blocks` had compressed the values inside the transaction.
 
 use super::blocks::PACKED_FROM_BYTES;
 use super::buffered_rows::Layer;
@@ -14,7 +15,7 @@ pub(super) struct Compressed<'l> {
 }
 
 impl<'l> Compressed<'l> {
-    /// Leaves the values of earlier formats to `blocks`.
+    /// Compresses nothing before format 4: `blocks` then handles the values.
     pub(super) fn new(layer: &'l Layer, format: StateFormat) -> Self {
         let mut values = Vec::new();
         if format >= StateFormat::V4 {

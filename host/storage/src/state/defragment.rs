@@ -135,8 +135,8 @@ impl Defragmentation {
                 pause();
             }
         }
-        // Each round copies what was written during the one before. The apply thread has to
-        // wait for the last, so continue while they get shorter.
+        // Each round copies the keys that were written during the previous round. The apply thread has to
+        // wait for the final round, so continue as long as the rounds get shorter.
         let mut before = usize::MAX;
         loop {
             let keys = self.written.take()?;

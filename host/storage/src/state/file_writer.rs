@@ -3,8 +3,10 @@
 //! A [`Job`] owns all that it needs, so any thread can run it.
 //!
 //! Invariants:
-//! - Transactions run in the order in which their jobs were made: each passes the `FileWriter` to the next.
-//! - One that fails drops the writer, so no later one writes to a file that lacks a batch.
+//! - Transactions run in the order in which their jobs were created, because each job passes the single
+//!   `FileWriter` on to the next.
+//! - A job that fails drops the writer. All later jobs then fail too, so nothing is written to a file that
+//!   lacks a batch.
 
 use std::convert::Infallible;
 use std::io;
@@ -23,7 +25,8 @@ use super::saved_derived::Update;
 use super::view::Stored;
 use crate::{AppliedState, DiskBudget, StateFormat, StorageError, TableId, TableSpec};
 
-/// The pages that any transaction with rows replaces: the roots, and the paths to the ends of tables.
+/// An estimate of the pages that every transaction with rows replaces: the roots, and the paths to the
+/// tables' last leaves.
 const TRANSACTION_BYTES: usize = 32 << 10;
 
 /// What a transaction does after it has written the committed rows.
@@ -37,7 +40,7 @@ pub(super) enum Write {
     Checkpoint(Box<dyn FnOnce(io::Result<()>) + Send>),
 }
 
-/// What each transaction of a file leaves for the next.
+/// The state of the file that each transaction passes on to the next.
 pub(super) struct FileWriter {
     contents: Contents,
     removals: Removals,
@@ -86,7 +89,7 @@ impl Job {
 }
 
 impl FileWriter {
-    /// Where the first job of an opened file finds its writer.
+    /// Returns the channel from which the first job of a newly opened file receives its writer.
     pub(super) fn first(
         contents: Contents,
         removals: Removals,
@@ -123,7 +126,8 @@ impl FileWriter {
         job.derived.write(&transaction, &mut writer)?;
         let rewritten_bytes = writer.rewritten_bytes as u64;
         budget.note_freed(writer.freed_bytes as u64);
-        // Counting an empty checkpoint would make each call for another.
+        // Do not count the pages of an empty checkpoint, or each checkpoint would make another one due to
+        // free them.
         if !is_durable || !job.layers.is_empty() {
             let replaced_bytes = TRANSACTION_BYTES + writer.rewritten_bytes + writer.freed_bytes;
             budget.pins().note_replaced(replaced_bytes as u64);
@@ -151,8 +155,8 @@ impl FileWriter {
     ) -> Result<(), StorageError> {
         let rows = layer.rows();
         let has_removals = Some(table) == removals::table_of(&job.specs);
-        // No row may be put among the removals. A state machine only appends to that table, except in a
-        // repair.
+        // No row may be put at or below a key that awaits removal (see `removals`), so finish those removals
+        // first. This is rare: a state machine only appends to this table, except in a repair.
         if has_removals && let Some((key, _)) = rows.iter().find(|(_, value)| value.is_some()) {
             while self.removals.reach(key) {
                 self.removals.remove_slice(writer, table, usize::MAX)?;

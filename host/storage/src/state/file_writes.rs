@@ -1,9 +1,11 @@
-//! Brings the durable rows of a commit into the write buffer, and from there into the file.
+//! Moves the durable rows of a commit into the write buffer, and from there into the state file.
 //!
 //! Invariants:
-//! - The buffer has sealed rows for exactly the queued jobs. They leave it at the moment at which views
-//!   begin to read the job's transaction, so no read depends on how far the queue has come.
-//! - While the disk is short of space, no job stays queued. The budget's estimates then have no lag.
+//! - The buffer's sealed rows (see `write_buffer`) are exactly the rows of the queued jobs. A job's rows
+//!   leave the buffer at the moment when views begin to read that job's transaction. A read therefore sees
+//!   the same rows however far the queue has got.
+//! - While the disk is short of space, the apply thread waits for each job that it queues, so that the disk
+//!   budget's estimates are up to date.
 
 use std::sync::Arc;
 
@@ -122,7 +124,8 @@ impl State {
         })
     }
 
-    /// Changes how the same rows are stored, and renews the views.
+    /// Runs `change`, which may alter how rows are stored but not the rows themselves, and then renews the
+    /// views.
     pub(super) fn between_batches(
         &mut self,
         change: impl FnOnce(&mut Self) -> Result<(), StorageError>,
@@ -131,7 +134,8 @@ impl State {
             let is_published = Arc::ptr_eq(&state.views.latest(), &state.latest);
             change(state)?;
             state.refresh(state.latest.applied_state().clone());
-            // An idle member's readers would otherwise keep old pages in use, and an old size.
+            // Publish the new view. On an idle member, the old view would otherwise keep pinning old pages,
+            // and keep reporting the old size.
             if is_published {
                 state.views.publish(state.view());
             }

@@ -1,14 +1,16 @@
 //! Finds the free pages of the state file, so that they count as room while the disk is short of space.
 //!
-//! redb has no call that lists them, and may write to the unallocated end of its file before it reuses them. So a
-//! second instance of redb opens the file as it would after a crash, and stores rows until the file would have to
-//! grow. Nothing that it writes reaches the file. Each page that it would have overwritten is free.
+//! redb has no call that lists its free pages, and may write to the unallocated end of its file before it
+//! reuses them. To find them, a second instance of redb opens the file as it would after a crash, and inserts
+//! dummy rows until the file would have to grow. Its writes are intercepted and never reach the file. Each
+//! page that it tried to fill with a dummy row is free.
 //!
 //! Invariants:
 //! - The search runs only at a checkpoint that is on disk, while no view reads an earlier one (see `cache`).
-//! - The state opens its file again first. Right after a checkpoint, redb takes further pages for its own tables,
-//!   which an instance that opens the file would find free.
-//! - It takes at most `1 / PAUSE_FACTOR` of the time.
+//! - The state's own instance of redb is reopened before the search. Right after a checkpoint, a running
+//!   instance allocates more pages for redb's internal tables, and the search would wrongly report those
+//!   pages as free.
+//! - Searches take at most `1 / PAUSE_FACTOR` of the elapsed time.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -75,7 +77,8 @@ impl State {
         if !self.is_only_at_checkpoint()? {
             return Ok(false);
         }
-        // The write of the checkpoint may wait for space, and this thread must not.
+        // Wait until the checkpoint is on disk. Give up if its write is waiting for space, because this
+        // thread must not block on a full disk.
         while self.database.file().is_busy() {
             if self.budget.has_waiting_writes() || self.failure().is_some() {
                 return Ok(false);
@@ -100,8 +103,9 @@ impl State {
     }
 }
 
-/// Large rows make the search fast. An instance fails for good at the first row that does not fit, so a second
-/// one stops before that row, and goes on with small ones.
+/// Searches in two runs. Large rows make the search fast, but miss the small gaps, and an instance of redb is
+/// unusable after the first row that does not fit. So the first run counts how many large rows fit. The
+/// second run inserts that many, and continues with small rows.
 fn free_pages(file: &VerifiedFile) -> Result<Vec<Range<u64>>, StorageError> {
     let (large_rows, _) = fill(file, usize::MAX)?;
     Ok(fill(file, large_rows)?.1)
@@ -139,7 +143,8 @@ struct Written {
     others: BTreeMap<u64, Vec<u8>>,
 }
 
-/// Reads the state file, keeps writes to itself, and refuses to grow.
+/// A backend that reads the state file, records writes in memory instead of executing them, and refuses to
+/// grow.
 #[derive(Debug)]
 struct UnchangedFile {
     file: VerifiedFile,

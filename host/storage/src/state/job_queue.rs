@@ -85,7 +85,8 @@ impl JobQueue {
     /// Queues a job, or runs it if there is no thread.
     pub(super) fn push(&mut self, job: Job, bytes: usize) -> Result<(), StorageError> {
         assert!(self.has_room(bytes), "too many transactions are queued");
-        // Each thread that works keeps some megabytes, so only compression under load is spread.
+        // Each active thread holds on to a few megabytes, so use more than one thread only for jobs that have
+        // values to compress.
         let has_work_to_share = job.layers.iter().any(|(_, it)| large_values(it).next().is_some());
         let threads = if has_work_to_share { self.threads.len() } else { 1 };
         let load = |thread: &usize| {

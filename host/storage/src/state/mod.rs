@@ -1,13 +1,15 @@
-//! The member's state: the state machine's tables and the applied state. Only the apply thread
-//! writes it.
+//! The member's state: the state machine's tables and the applied state. Only the apply thread writes it.
+//! *Durable* tables are stored in a redb file. *Derived* tables, such as the key index, are held in memory
+//! and can be rebuilt from the durable ones.
 //!
-//! `commit` makes a batch visible, but not durable; `persist` makes all commits durable. After a
-//! crash, the state is that of the last `persist` or of a later commit, never a partial batch, and
-//! the Raft log is replayed from there. The log must therefore not be purged past the entry that
+//! `commit` makes a batch visible, but not durable. `persist` makes all commits durable, and is called a
+//! *checkpoint*. After a crash, the state is that of the last `persist` or of a later commit, never a partial
+//! batch, and the Raft log is replayed from there. The log must therefore not be purged past the entry that
 //! `persist` returned.
 //!
-//! In a running member, background threads turn committed rows into pages (`job_queue`), and another
-//! writes and syncs those (`write_behind`). Only log purging waits for them, unless a queue is full.
+//! In a running member, background threads write committed rows to redb (`job_queue`), and another thread
+//! writes redb's pages to disk and syncs them (`write_behind`). A commit waits for these threads only if a
+//! queue is full or the disk is short of space. Purging the log always waits for them.
 //!
 //! Invariants:
 //! - A commit never decreases the applied index, the revision or the format.
@@ -88,8 +90,8 @@ use crate::limits;
 use crate::tables::{TableId, TableKind, TableSpec};
 use crate::{AppliedId, AppliedState, DiskBudget, FileOpener, StateFormat, StorageError};
 
-/// The derived table of the keys that are not deleted. Their tombstones would take about its size. In a state
-/// without it, all derived tables count.
+/// The derived table of the keys that are not deleted. Its size estimates the tombstones that deleting all
+/// keys would add. If the state has no such table, the size of all derived tables is used.
 const LIVE_KEYS: &str = "current";
 
 /// The single writer of the state.
@@ -115,7 +117,7 @@ pub struct State {
     saver: Saver,
     /// The rows in the file.
     stored: Arc<Stored>,
-    /// Whether they are those of a checkpoint.
+    /// Whether `stored` reads a checkpoint, with no transaction after it.
     is_at_checkpoint: bool,
     pub(crate) contents: Contents,
     /// The highest total size of rows that the file has held.
@@ -335,7 +337,7 @@ impl State {
         Ok(view)
     }
 
-    /// Like `commit`, and then replaces the derived tables if there are others.
+    /// Like `commit`, and then replaces the derived tables if the caller passes new ones.
     pub fn commit_with(
         &mut self,
         writes: Writes,
@@ -461,7 +463,7 @@ impl State {
         })
     }
 
-    /// Whether the disk is so far behind that work which can wait should.
+    /// Whether the disk lags so much that background work should pause.
     pub fn is_queue_filling(&self) -> bool {
         self.database.file().is_half_full()
     }

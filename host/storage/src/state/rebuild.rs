@@ -1,7 +1,7 @@
 //! Derived tables while they are rebuilt from the durable ones.
 //!
-//! They have no readers yet. `State::rebuild` starts with empty tables, and publishes them when
-//! they are complete.
+//! No reader sees these tables yet. `State::rebuild` starts with empty tables, and publishes them when they
+//! are complete.
 
 use std::ops::ControlFlow;
 

@@ -1,15 +1,18 @@
-//! Decides when the state frees space in its file, and does that in slices.
+//! Decides when the state frees space in its file, and does that work in small steps (*slices*).
 //!
-//! Removing a row copies its page, and only a checkpoint frees the old copy. A page or block that keeps
-//! some of its rows frees nothing. A defragmentation recovers that space, but needs room for a second
-//! file. On a disk without that room, the rows of `key` are *repacked* within the file instead. Only there
-//! is the order of the keys that of the blocks, so that each slice frees as much as it takes.
+//! redb is copy-on-write: removing a row copies its page, and only a checkpoint frees the old copy. A page or
+//! block that keeps some of its rows is not freed at all. A defragmentation recovers that space, but needs
+//! room for a second file. On a disk without that room, the rows of the `key` table are *repacked* instead:
+//! rewritten densely within the same file. Only that table is repacked, because only its keys (revisions) are
+//! in the same order as its blocks, so that each slice frees as much space as it takes.
 //!
 //! Invariants:
-//! - This work needs a few megabytes at any size of the state: a checkpoint is due after
-//!   `limits::REWRITTEN_BYTES`, and on a low disk the work waits while old views pin what it frees.
-//! - No rate of writes outruns the removal of deleted rows.
-//! - It changes nothing that a view shows, except the size.
+//! - This work needs only a few megabytes of disk, whatever the size of the state. A checkpoint is due after
+//!   `limits::REWRITTEN_BYTES`, and on a nearly full disk the work pauses while old views pin the pages that
+//!   it frees.
+//! - The removal of deleted rows (`removals`) keeps up with any rate of writes, because slices grow with that
+//!   rate.
+//! - This work changes nothing that a view shows, except the size of the state.
 
 use std::ops::ControlFlow;
 
@@ -22,17 +25,18 @@ use super::{State, removals};
 use crate::budget::{DataFile, Level};
 use crate::{StorageError, Tables, limits};
 
-/// Removing a byte takes an eighth of a byte of work, so each byte that is put pays for removing two.
+/// Removing a byte counts as 1/8 byte of work. With one byte of work for every 4 bytes that are put, rows are
+/// removed twice as fast as they are added.
 const PUT_BYTES_PER_WORK_BYTE: u64 = 4;
 
 #[derive(Default)]
 pub(super) struct Reclaim {
     /// Since the last checkpoint.
     pub(super) rewritten_bytes: u64,
-    /// What had been put at the last slice of the removals, or when there last were none.
+    /// The value of `State::put` at the last removal slice, or at the last time when no row awaited removal.
     pub(super) put_at_slice: Totals,
-    /// `Pins::unpinned_bytes` at the last two checkpoints, oldest first. One frees the pages, and the
-    /// next lists them as free.
+    /// `Pins::unpinned_bytes` at the last two checkpoints, oldest first. It takes two checkpoints to reclaim
+    /// a page: the first frees it, and the second records it as free.
     unpinned_at: [Option<u64>; 2],
     /// The key at which a repacking resumes.
     repack_from: Option<Vec<u8>>,
@@ -70,12 +74,14 @@ impl State {
         }
     }
 
-    /// The pages that nothing reads, and that are not listed as free yet. `None` if that is unknown.
+    /// The size of the replaced pages that no view reads, but that no checkpoint has recorded as free yet.
+    /// `None` before the second checkpoint.
     pub(super) fn unlisted_bytes(&self) -> Option<u64> {
         Some(self.budget.pins().unpinned_bytes() - self.reclaim.unpinned_at[0]?)
     }
 
-    /// Whether rewriting pages would only take space now.
+    /// Whether background work must not rewrite pages now, because the disk is full or old views would pin
+    /// the old copies.
     pub fn must_not_rewrite(&self) -> bool {
         self.budget.has_waiting_writes()
             || self.budget.check_pinned(self.budget.pins().pinned_bytes()).is_err()
@@ -86,7 +92,7 @@ impl State {
         !self.latest.has_freed(u64::MAX) && self.failure().is_none()
     }
 
-    /// Whether some of those rows are known to the file, and no slice of them is being removed.
+    /// Whether the file has recorded rows that await removal, and no removal slice is queued.
     pub fn can_remove(&self) -> bool {
         let has_rows = !self.stored.removals().is_empty();
         has_rows && !self.queue.has(Kind::Removals) && self.failure().is_none()
@@ -97,13 +103,14 @@ impl State {
         self.stored.removals().is_due()
     }
 
-    /// Whether so much was put since the last `remove_slice` that it must not wait for anything.
+    /// Whether so much was put since the last `remove_slice` that the next one must run without any further
+    /// delay.
     pub fn are_removals_overdue(&self) -> bool {
         self.put.bytes - self.reclaim.put_at_slice.bytes >= limits::REMOVAL_DELAY_BYTES
     }
 
-    /// Removes some of those rows, which takes a few milliseconds. It removes more if much was put since
-    /// the slice before.
+    /// Removes some of the deleted rows from the file, which takes a few milliseconds. The slice is larger if
+    /// much was put since the previous slice.
     pub fn remove_slice(&mut self) -> Result<(), StorageError> {
         let before = std::mem::replace(&mut self.reclaim.put_at_slice, self.put);
         let put_rows = if self.are_removals_due() { self.put.rows - before.rows } else { 0 };

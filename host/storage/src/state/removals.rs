@@ -1,14 +1,16 @@
 //! Rows of the `key` table that are deleted, but still in the file.
 //!
-//! A compaction finds dead rows in the order of their users' keys, so each of its steps deletes rows
-//! from all over the table. Removing those at once would rewrite a page for each. From state format 4
-//! on, a batch's deletions are therefore *collected*, and views hide their rows. A *pass* later removes
-//! them in the order of the table, in slices, and frees most pages whole.
+//! The `key` table is ordered by revision, but a compaction finds obsolete rows in the order of the clients'
+//! keys. Each step of a compaction therefore deletes rows from all over the table, and removing them
+//! immediately would rewrite one page per row. From state format 4 on, a batch's deletions are only
+//! *collected*, and views hide the rows. A *pass* later removes the rows in table order, in small steps
+//! (*slices*), which frees most pages entirely.
 //!
 //! Invariants:
 //! - The file has a record of each collected batch, written in the batch's transaction. A pass deletes
 //!   its records in the transaction of its last slice. Removing a row twice changes nothing.
-//! - No row is put at or below the highest recorded key: a restart would remove it again.
+//! - No row is put at or below the highest recorded key, because a restart repeats the pass, and could then
+//!   remove the new row.
 //! - The records are local: they are in no snapshot or backup, and a defragmentation drops them together
 //!   with their rows.
 
@@ -101,7 +103,8 @@ impl Removals {
         self.collected.runs.iter().map(Leaf::bytes).sum::<usize>() >= limits::REMOVALS_BYTES
     }
 
-    /// An applied index before which all deleted rows are removed. `None` if all are.
+    /// All rows that were deleted before this applied index have been removed. `None` if no row awaits
+    /// removal.
     pub(super) fn first_index(&self) -> Option<u64> {
         let groups = [&self.due, &self.collected];
         groups.into_iter().find(|it| !it.runs.is_empty()).map(|it| it.first_index)
@@ -111,7 +114,7 @@ impl Removals {
         self.runs().any(|run| key <= last(run) && run.find(key).is_ok())
     }
 
-    /// Whether a key from `start` on is recorded.
+    /// Whether any recorded key is greater than or equal to `start`.
     pub(super) fn reach(&self, start: &[u8]) -> bool {
         self.runs().any(|run| start <= last(run))
     }
@@ -125,8 +128,8 @@ impl Removals {
         self.due.runs.iter().chain(&self.collected.runs)
     }
 
-    /// Collects the deletions with which the sorted `rows` of the batch at `index` begin, if they are
-    /// many. Returns the rows that are left to write.
+    /// Collects the leading deletions of `rows`, the sorted rows of the batch at `index`, if there are enough
+    /// of them. Returns the remaining rows, which the caller must write.
     pub(super) fn collect<'r>(
         &mut self,
         writer: &mut RowWriter<'_>,

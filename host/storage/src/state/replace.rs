@@ -62,7 +62,8 @@ impl State {
         if self.written.take().is_some() {
             tracing::warn!("the previous defragmentation did not finish");
         }
-        // The size of deleted rows is unknown until they are removed. The copy then fails when it runs out of room.
+        // While deleted rows await removal, the size of the copy is unknown. Skip the check then: the copy
+        // fails if it runs out of room.
         if !self.has_removals() {
             self.budget.check_copy(Work::AddData, self.latest.size().packed_bytes())?;
         }
@@ -100,7 +101,8 @@ impl State {
         })
     }
 
-    /// Adds this state's tables to the list of a received file, and returns those that it could keep.
+    /// Adds this state's tables to the table list of a received file. Returns this state's tables, without
+    /// any empty ones that were dropped to resolve a conflict.
     fn join_tables(&self, received: &Path) -> Result<Vec<TableSpec>, StorageError> {
         // Opening would create it.
         fs::metadata(received).map_err(|error| StorageError::path(received, error))?;

@@ -33,8 +33,8 @@ impl RevocableFile {
         *self.access.write() = Access::Read;
     }
 
-    /// redb reads its own tables when it closes. The other instance may have reused their pages, which
-    /// would look like damage.
+    /// Call it before closing the instance. redb reads its internal tables when it closes, but the other
+    /// instance may have reused their pages, which would look like damage.
     pub(super) fn prepare_to_close(&self) {
         let mut access = self.access.write();
         if *access == Access::Read {

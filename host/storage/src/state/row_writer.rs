@@ -15,8 +15,8 @@ use crate::{StateFormat, StorageError};
 pub(super) const ROWS_BYTES: &str = "rows_bytes";
 pub(super) const PACKING: &str = "blocks";
 
-/// The rows that a cursor passes to reach the next deletion, before it searches instead. They are
-/// about as many as share a page.
+/// How many rows a cursor skips to reach the next deletion, before it searches instead. About this many rows
+/// share a page.
 const NEARBY_ROWS: usize = 16;
 /// The work of a search for a deletion, in bytes: it rewrites a page.
 pub(super) const SEARCH_WORK_BYTES: usize = 4 << 10;

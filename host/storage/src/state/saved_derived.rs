@@ -1,10 +1,10 @@
 //! Saves the derived tables in the state file, so that a member starts without rebuilding them.
 //!
-//! Writing each derived row in place would dirty a page for every put. The file holds a sequence
-//! of compressed records instead: a *copy* of all rows, in slices, and every *change* since that
-//! copy began. When the changes have grown large, a new copy is made, and the older records are
-//! deleted. Each slice is read from the tables as they are at that moment. That is safe because
-//! loading lets all changes override the slices, and a row's last change is its current value.
+//! Writing each derived row in place would dirty a page for every put. The file holds a sequence of
+//! compressed records instead: a *copy* of all rows, split into *slices*, and every *change* since that copy
+//! began. When the changes have grown large, a new copy is made, and the older records are deleted. Commits
+//! continue between slices, so the copy is not a consistent snapshot. That is safe because loading applies
+//! all changes on top of the slices, and a row's last change is its current value.
 //!
 //! Invariants:
 //! - The header names a complete copy, and the applied state up to which all changes are recorded.
@@ -49,7 +49,7 @@ pub(super) struct Saver {
     is_started: bool,
     /// The numbers of the records in the file.
     records: Range<u64>,
-    /// The numbers among which the slices of the newest complete copy are.
+    /// The range of record numbers that contains the slices of the newest complete copy.
     complete: Option<Range<u64>>,
     /// The checksum of the applied state in the file's header, if it has a header.
     saved_at: Option<u64>,
@@ -88,8 +88,8 @@ impl Saver {
         Ok(Self { records, complete, saved_at, ..Self::default() })
     }
 
-    /// Starts to save tables that were not loaded from this file, or abandons the copy of tables
-    /// that have changed too much.
+    /// Starts saving from scratch, for tables that were not loaded from this file, or that have changed too
+    /// much for the existing copy to be kept.
     pub(super) fn start(&mut self) {
         let records = self.records.clone();
         let saved_at = self.saved_at;

@@ -1,12 +1,13 @@
 //! The scrub: verifies every page of the last durable commit in small steps, to find damage in
 //! pages that are not being read.
 //!
-//! It reads with direct I/O, bypassing the caches of redb and of the kernel. Dropping each page
-//! from the kernel's cache would not do: the kernel keeps a folio unless all of it is dropped.
+//! The scrub reads with direct I/O, so that it checks the disk and not the caches of redb or the kernel.
+//! Evicting each page from the kernel's cache would not be enough: the kernel caches groups of pages
+//! (folios), and keeps a folio unless all of it is evicted.
 //!
-//! It holds no transaction, so it never delays page reuse. redb does not overwrite a page of the
-//! last durable commit until the next commit is in the header. A mismatch is therefore damage if
-//! the header is unchanged, and is otherwise retried in the next step.
+//! The scrub holds no transaction, so it never delays page reuse. redb does not overwrite a page of the last
+//! durable commit until the next commit is in the header. A checksum mismatch is therefore damage if the
+//! header is unchanged. Otherwise the page may have been reused, and the next step tries again.
 //!
 //! The position is a table and a key rather than a page, so it stays valid across commits,
 //! defragmentations and snapshots.

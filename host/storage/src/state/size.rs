@@ -1,4 +1,5 @@
-//! The sizes of the state: those of its rows, which clients see, and that of its file.
+//! The sizes of the state: the size of its rows, which clients see and the quota limits, and the size of its
+//! file.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -3,7 +3,7 @@
 //! A large delete writes each of its tables in ascending order. Such writes are appended to a vector,
 //! which takes a fraction of a tree's time and memory.
 //!
-//! Invariant: `run` ascends, and has no key of `tree`.
+//! Invariant: the vector (`run`) is sorted by key, and shares no key with the tree (`tree`).
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,7 +1,8 @@
 //! A value as the state file holds it: plain, or compressed with LZ4.
 //!
-//! A snapshot or a defragmentation copies a compressed value as it is, since compressing it again
-//! would take most of their time. It is then encoded as its plain length (4 bytes), and the LZ4 block.
+//! A snapshot or a defragmentation copies a compressed value without decompressing it, since compressing it
+//! again would take most of their time. Such a value is *encoded* as its plain length (4 bytes), followed by
+//! the LZ4 block.
 //!
 //! Invariant: an encoded value is shorter than the plain one.
 

@@ -36,10 +36,10 @@ pub(super) struct Stored {
     tables: Vec<(TableId, OnceLock<Rows>)>,
     /// `None` in a file of format 1.
     blocks: Option<(Marker, Blocks)>,
-    /// The table that `removals` is of.
+    /// The table whose deleted rows `removals` lists.
     keys: Option<TableId>,
     removals: Removals,
-    /// Those of the values as they are stored, whether plain or compressed.
+    /// The totals of the rows, counting each value at its stored size, whether plain or compressed.
     totals: Totals,
     file: VerifiedFile,
     budget: DiskBudget,
@@ -196,13 +196,14 @@ impl View {
         &self.stored.budget
     }
 
-    /// Fails once the disk needs the pages that this view keeps from being reused. Work that holds a view
-    /// at a client's pace must then end.
+    /// Fails once the disk needs the pages that this view keeps from being reused. A task that holds the view
+    /// for as long as a client takes to read must then stop.
     pub fn check_pinned(&self) -> Result<(), MustEnd> {
         self.budget().check_pinned(self.stored.pin.bytes())
     }
 
-    /// Whether the rows that were deleted up to this applied index have left the file, and so the size.
+    /// Whether the rows that were deleted up to this applied index have been removed from the file, and so no
+    /// longer count in its size.
     pub fn has_freed(&self, index: u64) -> bool {
         self.stored.removals.first_index().or(self.deleted_at).is_none_or(|first| first > index)
     }

@@ -8,8 +8,9 @@
 //!   disk, which matters because redb may also write during a read. Callers bound the queue with
 //!   `wait_for_room`. A power loss leaves the file as if the power had failed slightly earlier.
 //!
-//! Writes between two other operations form a batch, which is executed in the order of the file
-//! with adjacent pages combined. A disk may reorder them in the same way.
+//! Consecutive writes, with no sync or change of length between them, form a batch. A batch is written in
+//! order of file offset, with adjacent pages combined. That is safe because a disk may reorder such writes
+//! too.
 //!
 //! After the first failure the file is not touched again, and every operation fails with the same
 //! error.
@@ -329,7 +330,8 @@ impl Inner {
 
     fn push_write(&self, queue_state: &mut Queue, offset: u64, data: Arc<[u8]>) {
         let end = offset + data.len() as u64;
-        // With a full cache, redb writes a dirty page for each that it reads, so the same ones many times.
+        // With a full cache, redb evicts a dirty page for each page that it reads, so it writes the same
+        // pages many times.
         if let Some(earlier) = queue_state.open.0.get_mut(&offset)
             && earlier.len() == data.len()
         {

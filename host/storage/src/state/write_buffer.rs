@@ -1,9 +1,9 @@
 //! Durable rows that are committed, but not yet in the state file.
 //!
-//! A redb transaction costs as much as hundreds of rows. Small batches are therefore buffered in
-//! memory, and flushed together when the buffer is full, when a large batch arrives, or on persist.
-//! A flush *seals* them. Views layer all of them over the file's rows, until the transaction of the
-//! sealed ones has been written.
+//! A redb transaction costs as much as writing hundreds of rows. Small batches are therefore buffered in
+//! memory, and flushed together when the buffer is full, when a large batch arrives, or on persist. A flush
+//! *seals* the buffered rows: it hands them to a queued transaction, and keeps them in the buffer until that
+//! transaction has been written. Views layer all buffered rows, sealed or not, over the file's rows.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -38,9 +38,9 @@ struct Sealed {
     /// Oldest first.
     layers: Vec<(TableId, Layer)>,
     rows: usize,
-    /// It lacks the deletions of a large batch.
+    /// Excludes the deletions of a large batch, whose size is not known yet.
     growth_bytes: i64,
-    /// The applied index of that batch, if it has any.
+    /// The applied index of that large batch, if it has deletions.
     deleted_at: Option<u64>,
 }
 

@@ -1,7 +1,8 @@
 //! The pipelined stream of entries to one follower.
 //!
-//! Invariant: once the response stream has ended, no further request is taken from openraft. From
-//! then on openraft may purge the entries, and needs the lock that its request stream holds.
+//! Invariant: once the response stream has ended, no further request is taken from openraft's request stream.
+//! From then on openraft may purge the entries that such a request would read, and it needs a lock that the
+//! request stream holds.
 
 use std::future::ready;
 use std::pin::Pin;

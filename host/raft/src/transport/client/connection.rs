@@ -152,7 +152,8 @@ impl Connection {
             }
         };
         let response = with_timeout(election_timeout * 2, first_response).await;
-        // Followers do not call each other, so only the leader meets a member that has been forced.
+        // Followers do not call each other, so only the leader learns that a peer was restarted with
+        // `--force-new-cluster`.
         if let Some(reason @ EvictionReason::RemovedByForce) =
             response.as_ref().err().and_then(PeerError::eviction)
         {

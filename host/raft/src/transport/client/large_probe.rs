@@ -1,12 +1,13 @@
 //! Finds links that drop large packets and deliver small ones, as they do with a wrong MTU.
 //!
-//! An attempt sends messages of growing size, one after the other. The time that one message took sets
-//! the timeout of the next, so a slow link gets more time.
+//! An attempt sends messages of growing size, one after the other. Each message's timeout is derived from the
+//! time that the previous one took, so a slow link gets more time.
 //!
 //! Invariants:
 //! - Each attempt has a connection of its own, because TCP delivers nothing after a lost packet.
-//! - A message counts as lost only if small ones that were sent later have arrived, and if the same
-//!   happens in every attempt. A queue, a frozen peer or random loss therefore proves nothing.
+//! - A message counts as lost only if small messages that were sent later have arrived, and if the same
+//!   happens in every attempt. Congestion, a frozen peer or random loss is therefore not mistaken for a wrong
+//!   MTU.
 //! - A peer that is too old to confirm the size of a message gets no large one.
 
 use std::pin::pin;

@@ -1,13 +1,16 @@
 //! Lets a follower reach a leader that it cannot dial, as after a change of the leader's URL.
 //!
-//! The follower asks in its heartbeat responses. The leader then opens a stream to it, which carries
-//! the bytes of an ordinary peer connection in the other direction.
+//! The follower asks for a tunnel in its heartbeat responses. The leader then opens a gRPC stream to the
+//! follower. The stream carries the bytes of an ordinary peer connection, on which the follower is the
+//! client.
 //!
 //! Invariants:
-//! - A tunnel carries only a follower's requests, never entries or votes. Those go to a member's own
-//!   address, so that a copy of its data directory cannot acknowledge in its place.
-//! - If the leader's peer port requires certificates, the follower's server certificate has a trusted
-//!   issuer and an allowed name, and no list of revocations applies.
+//! - A tunnel carries only a follower's requests, never entries or votes. Entries and votes go only to a
+//!   member's own address, so that a process with a copy of the member's data directory cannot acknowledge
+//!   them in its place.
+//! - If the leader's peer port requires client certificates, the follower's server certificate takes their
+//!   place: it must have a trusted issuer and an allowed name. No tunnel is opened if a certificate
+//!   revocation list (CRL) is configured.
 
 use std::sync::Arc;
 
@@ -31,7 +34,8 @@ const ADVICE: &str = "check that the leader can be reached at its peer URLs, and
 /// The leader's ends of its tunnels, for its peer service.
 pub type TunnelEnds = mpsc::Sender<DuplexStream>;
 
-/// A local connection, the messages that carry what is written to it, and the way into it.
+/// Returns one end of an in-memory connection, the stream of messages that carries what is written to that
+/// end, and the writer through which received bytes reach that end.
 fn pipe() -> (DuplexStream, impl Stream<Item = TunnelData>, WriteHalf<DuplexStream>) {
     let (end, inner) = tokio::io::duplex(limits::TUNNEL_BUFFER_BYTES);
     let (written, input) = tokio::io::split(inner);

@@ -1,4 +1,4 @@
-//! Builds a set from sorted rows and later changes to them.
+//! Builds a `RowSet` in bulk, from sorted rows and later changes to those rows.
 //!
 //! Putting each row into the tree would cost a search and the copy of a leaf. Instead, each slice
 //! of the rows becomes a run of leaves, on any thread, and the runs are joined.

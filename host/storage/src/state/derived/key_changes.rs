@@ -1,7 +1,7 @@
 //! The keys that recent batches inserted into a derived table or removed from it.
 //!
-//! A range's row count at an earlier revision is its current count with these changes undone.
-//! Overwritten rows are not recorded, so the cost depends neither on the size of the range nor on
+//! They let a range be counted at an earlier revision without a scan: take the current count, and undo these
+//! changes. Overwritten rows are not recorded, so the cost depends neither on the size of the range nor on
 //! the rate of updates.
 
 use std::sync::Arc;
@@ -77,7 +77,8 @@ impl KeyChanges {
             self.batches.back().is_none_or(|last| last.revision_after <= batch.revision_before),
             "the batches of a derived table overlap"
         );
-        // Between the revisions of a longer batch, a key may have come and gone unrecorded.
+        // An empty batch can be skipped only if it spans at most one revision. Within a longer batch, a key
+        // may have been inserted and removed without a record.
         if batch.keys.is_empty() && batch.revision_after - batch.revision_before <= 1 {
             return;
         }

@@ -1,4 +1,4 @@
-//! Applies many sorted changes to a set in one pass.
+//! Applies many sorted changes to a `RowSet` in one pass.
 //!
 //! A single put or delete copies a leaf. Here each node that changes is built once, and the others
 //! are shared with the old tree. Nodes that become small are not joined until a later delete.

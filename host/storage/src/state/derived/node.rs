@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - All leaves are at the same depth, and only the root may be empty.
-//! - A branch has one separator less than it has children. Separator `n` is above every key of
-//!   child `n`, and not above any key of child `n + 1`.
+//! - A branch with `k` children has `k - 1` separators. Separator `n` is greater than every key of child `n`,
+//!   and less than or equal to every key of child `n + 1`.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -1,14 +1,15 @@
-//! Reads a block from the last durable commit, without redb.
+//! Reads a block (see `blocks`) from the last durable commit, bypassing redb.
 //!
-//! A list reads each block once. In redb's cache it would evict the pages that are in use, and a
-//! miss there costs twice as much as the read itself, because it locks every part of the write
-//! buffer. This reader follows the checksums down from the header, as the scrub does.
+//! A large range request reads each block once. Those blocks would evict hot pages from redb's cache, and a
+//! miss in that cache costs twice as much as the read itself, because it locks every part of redb's write
+//! buffer. This reader instead walks down the B-tree from the file's header and verifies each checksum, as
+//! the scrub does.
 //!
-//! It holds no transaction, so a page may have been reused. Whatever is not found or fails its
-//! checksum is left to redb, which also reports real damage.
+//! The reader holds no transaction, so redb may have reused a page. If a block is not found or fails its
+//! checksum, the caller reads it through redb, which also reports real damage.
 //!
-//! Invariant: the last block of the commit is never returned, because it may have grown since. All
-//! others are immutable, so they are valid for every view that refers to them.
+//! Invariant: the commit's last block is never returned, because values may have been appended to it since.
+//! All other blocks are immutable, so they are valid for every view that refers to them.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -29,8 +30,9 @@ type Branch = Arc<[(u64, PageRef)]>;
 pub(super) struct BlockIndex {
     /// The branches that were read recently, by checksum.
     branches: Mutex<HashMap<u64, Branch>>,
-    /// The number and page of the last block that was found for each `slot`. In a large file, each
-    /// value of a list is below another branch, and the branches would not fit a cache.
+    /// The number and page of the block that was last found for each `slot`. This complements `branches`: in
+    /// a large file, each value of a range is under a different branch, and those branches would not fit in a
+    /// cache.
     locations: Mutex<Vec<Option<(u64, PageRef)>>>,
 }
 

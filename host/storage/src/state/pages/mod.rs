@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! - A read returns the bytes that were written, or fails.
-//! - The first damage is remembered, and reported before the read that found it returns. A damaged
-//!   file stays damaged.
+//! - The first damage is recorded, and is reported to the listener before the read that found it returns. The
+//!   record is never cleared: a damaged file must be replaced.
 //! - The table of expected checksums takes 16 bytes for each 4 KiB of the file that is in use.
 
 mod direct;
