@@ -1,4 +1,4 @@
-//! Why the console fails a request, and the responses that report it.
+//! The console's errors, and the HTTP responses that report them.
 
 use http::header::ALLOW;
 use http::{HeaderValue, Response, StatusCode};

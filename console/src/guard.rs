@@ -1,8 +1,8 @@
 //! Keeps other sites from using the console through a user's browser.
 //!
-//! A browser can reach loopback addresses, and presents its client certificate unasked. These
-//! checks therefore apply whatever `--cors` and `--host-whitelist` allow elsewhere. No response has
-//! CORS headers.
+//! A page from any site can make the browser connect to a loopback address, and the browser
+//! presents its client certificate automatically. These checks therefore apply whatever `--cors`
+//! and `--host-whitelist` allow elsewhere. No response has CORS headers.
 
 use std::net::IpAddr;
 

@@ -1,5 +1,5 @@
-//! The gRPC methods that the pages call, and which of them a read-only console allows. No other
-//! method can be called, because here a browser's client certificate counts as a credential.
+//! The gRPC methods that the console's pages call, and which of them a read-only console allows. All other methods
+//! are refused, because the console, unlike the gateway, accepts a browser's client certificate as a credential.
 
 use http::Response;
 use http::request::Parts;

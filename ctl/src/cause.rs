@@ -1,4 +1,4 @@
-//! The causes of errors. Commands decide by a [`Cause`], never by an error's text.
+//! Classifies errors. Commands branch on a [`Cause`], never on an error's text.
 //!
 //! gRPC's codes do not tell etcd's errors apart, so the table here recognises them by their text.
 //! Keep a text in it for as long as a supported release of etcd or Instar sends that text.

@@ -1,9 +1,9 @@
 //! The gRPC client: connects to one of the endpoints, authenticates and retries.
 //!
-//! The client starts at a random endpoint and uses the first that responds. If that connection is
-//! lost, reads and idempotent writes are retried on another endpoint until the command's deadline.
-//! Other writes are retried only if the member has not proposed them. Every retry prefers another
-//! endpoint, because a member without a quorum still accepts connections. If the first request gets no answer, `probe` looks for the reason.
+//! The client starts at a random endpoint and uses the first that responds. If that connection is lost, reads and
+//! idempotent writes are retried on another endpoint until the command's deadline. Other writes are retried only if
+//! the member has not proposed them. Every retry prefers another endpoint, because a member without a quorum still
+//! accepts connections. If the first request gets no response, `probe` looks for the reason.
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! Finds out why an endpoint fails gRPC calls, which mostly end in a bare timeout.
+//! Diagnoses an endpoint whose gRPC calls fail, since their error is usually just a timeout.
 //!
 //! It makes a few HTTP/1 requests, which etcd and Instar answer alike. It sends no password or token.
 

@@ -1,4 +1,4 @@
-//! Starts and stops a member. What runs in between is in the crates beside this folder.
+//! Starts and stops a member. The code of a running member is in the other crates under `host/`.
 //!
 //! ```text
 //! server > takeover > startup

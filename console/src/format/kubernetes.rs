@@ -1,4 +1,4 @@
-//! Shows an object in Kubernetes' protobuf encoding with the tokens of JSON.
+//! Converts an object in Kubernetes' protobuf encoding to a document tree, to be shown like JSON.
 
 use std::borrow::Cow;
 

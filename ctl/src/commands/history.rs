@@ -1,7 +1,7 @@
 //! `history`: the recent revisions that changed keys with a prefix, in the cluster or its archive.
 //!
-//! A watch only goes forward. The command therefore reads ever longer windows of revisions, each
-//! before the last, until it has enough.
+//! A watch can only read forwards. To find the latest changes, the command therefore reads windows
+//! of revisions from the newest backwards, each longer than the previous one, until it has enough.
 
 use std::collections::VecDeque;
 

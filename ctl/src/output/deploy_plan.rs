@@ -1,4 +1,5 @@
-//! The plan that `machine deploy` prints before it asks. What was not checked is named as such.
+//! The plan that `machine deploy` prints before it asks for confirmation. It also lists the checks
+//! that did not run.
 
 use instar_config::logging::one_line;
 use proto::instar::v1::{Component, Machines, ShadowReport};

@@ -1,4 +1,4 @@
-//! Text and JSON output for what a module holds and does on one member.
+//! Text and JSON output for a module's stored data and activity on one member.
 
 use instar_config::logging::one_line;
 use proto::instar::v1::{ModuleContents, ModuleGauge, ModuleUsage, ProcedureCalls};

@@ -1,4 +1,4 @@
-//! Passes requests through the scheduler: names their client, and waits for their turn.
+//! Passes requests through the scheduler: determines each request's client, and waits until the request may run.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The parsers of what clients send, for the fuzz targets in `tests/fuzz`.
+//! Exposes the parsers of client input to the fuzz targets in `tests/fuzz`.
 
 pub use instar_node::scheduler::ClientId;
 

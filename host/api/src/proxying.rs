@@ -1,4 +1,5 @@
-//! What the take-over needs to serve the client ports itself, with the same TLS and the same checks.
+//! The parts of the API that a take-over reuses to serve the client ports while it forwards to
+//! etcd, so that the same TLS settings and checks apply.
 
 pub use crate::connection::secure;
 pub use crate::http::cors::{check_host, check_origin};

@@ -1,4 +1,5 @@
-//! Reads users, roles and tenants from this member's state machine, with the host's rights.
+//! Reads users, roles and tenants from this member's state machine, with internal requests that
+//! bypass permission checks.
 
 use bytes::Bytes;
 use instar_apply::internal_request;

@@ -1,7 +1,7 @@
 //! Serves the client ports of a member that has no data yet and waits to join (`--auto-join`).
 //!
-//! It says why it waits, over HTTP/1 only. As with any starting member, a gRPC client gets no
-//! connection, and so uses another member without a failed call.
+//! It reports why the member waits, over HTTP/1 only. As with any starting member, a gRPC client
+//! cannot connect, and so uses another member without a failed call.
 
 use std::convert::Infallible;
 use std::io;

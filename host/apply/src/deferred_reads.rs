@@ -1,11 +1,11 @@
 //! Completes a response in which the state machine has left queries in place of large reads (see
 //! "Compact outcomes" in `wit/README.md`).
 //!
-//! All members digest the response with its queries. Only the proposer runs them, and not on the
-//! apply thread.
+//! All members hash the response into the state digest with the queries still in it. Only the
+//! member that proposed the entry runs the queries, and not on the apply thread.
 //!
-//! Invariant: the queries read the view that committed their entry. A compaction begins a batch, so
-//! that view has every revision that the entry could read.
+//! Invariant: the queries read the view of the batch that contains their entry. A compaction is always the first
+//! entry of its batch, so that view still has every revision that the entry could read.
 
 use std::sync::Arc;
 

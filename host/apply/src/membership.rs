@@ -1,4 +1,4 @@
-//! Follows the membership and the history through applied entries.
+//! Updates the membership and the cluster's history ID from applied entries.
 //!
 //! Both are part of the applied state, not of the tables, and so not of the digest.
 

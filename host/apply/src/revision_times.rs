@@ -1,10 +1,11 @@
-//! When revisions were made, for `history` and `undo --to-time`. It is not replicated state: each
-//! member notes the leader's clock in the entries that it applies.
+//! The wall-clock times of revisions, for `history` and `undo --to-time`. This is not replicated
+//! state: each member records the leader's timestamps from the entries that it applies. A *run* is
+//! a range of consecutive revisions with the same millisecond.
 //!
 //! Invariants:
-//! - The runs are in order, do not overlap, and are exact. A revision that none has was made between
-//!   its neighbours: it came in a snapshot, or its run was dropped.
-//! - There are at most `limits::REVISION_TIMES`. The older the runs, the fewer are kept.
+//! - The runs are in order, do not overlap, and are exact. If no run contains a revision, its time is known only to
+//!   lie between the neighbouring runs: the revision arrived in a snapshot, or its run was dropped.
+//! - There are at most `limits::REVISION_TIMES` runs. Older runs are thinned out more than recent ones.
 
 use instar_raft::types::Entry;
 use instar_runtime::Outcome;

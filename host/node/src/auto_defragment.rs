@@ -1,9 +1,9 @@
 //! Returns unused space in the state file to the file system, without an operator.
 //!
-//! New writes reuse the pages that compaction frees. A defragmentation is worth its copy only for
-//! space that stays unused: after the data has shrunk, or where live values keep mostly empty
-//! blocks. It frees at least half as much as it copies, which bounds the extra writes. On a disk
-//! that other programs are about to fill, the file keeps its space.
+//! New writes reuse the pages that compaction frees. A defragmentation copies all data, so it pays only for space
+//! that stays unused: after the data has shrunk, or where a few live values keep mostly empty blocks allocated. It
+//! runs only if it frees at least half as much as it copies, which bounds the extra writes. If other programs are
+//! about to fill the disk, the file keeps its space for the member's own writes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! `--auto-disarm`: clears NOSPACE once deletes and compaction have made room.
 //!
-//! Each member judges the room by its own quota, defragments its own file, and clears its own
-//! alarm. The leader also clears the alarm of a member that does not respond or no longer exists.
+//! Each member compares the database with its own quota, defragments its own file, and clears its own alarm. The
+//! leader also clears the alarm of a member that does not respond or no longer exists.
 
 use std::sync::Arc;
 use std::time::Duration;

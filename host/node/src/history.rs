@@ -1,4 +1,5 @@
-//! Gives a new, restored or upgraded cluster its history (`instar_raft::history`).
+//! Assigns a history ID (`instar_raft::history`) to a new, restored or upgraded cluster. The ID
+//! distinguishes a cluster from its restored copies.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! Keeps the times of revisions (`instar_apply::revision_times`) in a file, so that a restart keeps them.
 //!
-//! The file is not synced. What a crash cuts off is mostly replayed, and otherwise a time is unknown.
+//! The file is not synced. Times that a crash loses are mostly recorded again when the log is
+//! replayed; the rest stay unknown.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};

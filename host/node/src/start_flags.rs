@@ -1,4 +1,4 @@
-//! What this member's flags would do at its next start, for `doctor`.
+//! Reports, for `doctor`, the flags that would matter if this member were restarted now.
 
 use instar_config::{AutoCompaction, InitialMember, Url};
 use instar_raft::MemberRecord;

@@ -1,4 +1,4 @@
-//! The code that reads what guests supply, for the fuzz targets in `tests/fuzz`.
+//! Exposes the parsers of guests' data to the fuzz targets in `tests/fuzz`.
 
 pub use super::machine::codec::{Change, CountAt, Decoder, EndedEntry};
 pub use super::machine::outcome::{UncheckedOutcome, accept};

@@ -1,5 +1,5 @@
-//! Why a member does not start, although its disk works. The messages of [`JoinError`] begin with
-//! etcd's wording.
+//! The reasons for which a member refuses to start although its disk works. The messages of
+//! [`JoinError`] begin with etcd's wording.
 
 use instar_config::{Unresolved, Unsupported};
 use thiserror::Error;

@@ -1,4 +1,4 @@
-//! Settings of the process that the operating system keeps.
+//! Sets the process's limit on open files, and locks its memory.
 
 /// Raises the open file limit to the hard limit, as Go's runtime does. Each client connection needs
 /// a descriptor.

@@ -1,4 +1,4 @@
-//! Chooses how many threads serve clients. All that a member sizes per core follows this number.
+//! Chooses how many threads serve clients. Everything that a member sizes per core uses this number.
 
 use instar_config::Config;
 use instar_env::thread;

@@ -163,8 +163,8 @@ impl<'a> Member<'a> {
         Count::new(self.replay.etcd.members.voter_ids(), on_instar)
     }
 
-    /// Asks the members that run etcd whether they contradict a count that this member is about to
-    /// act on. If one does, returns after a delay.
+    /// Asks the members that still run etcd whether `count`, this member's view of the voters and of which ones run
+    /// Instar, is wrong. If it is, two clusters could accept writes, and this returns true after a delay.
     async fn is_contradicted(&mut self, count: Count) -> bool {
         let reports = self.survey.reports().await;
         let Some(found) = Count { takes_over: true, ..count }.contradiction(&reports) else {
@@ -348,8 +348,8 @@ impl<'a> Member<'a> {
         }
         let names: Vec<_> = cluster.members.iter().map(|it| (it.id, &*it.name)).collect();
         check_name_among(self.config, own_id, &names)?;
-        // A voter never becomes a learner again. A released binary takes it for one if etcd's
-        // database has missed its promotion, and etcd can then have kept a quorum.
+        // A voter never becomes a learner again. But an earlier release treats a voter as a learner
+        // if etcd's database missed its promotion, and etcd may then have kept a quorum.
         let voters = self.replay.etcd.members.voter_ids();
         let demoted = cluster.members.iter().filter(|it| it.is_learner && voters.contains(&it.id));
         if demoted.count() > voters.len() / 2 {

@@ -8,16 +8,21 @@
 //! fenced    etcd cannot run here; the members agree on one state (`agreement`)
 //! ```
 //!
-//! `rehearsal` makes the same checks and the same conversion beside a running etcd member.
+//! To *fence* a member is to move etcd's files aside, and durably prevent etcd from starting on
+//! this directory. Until then, the operator can start etcd again. The take-over's *record* is a
+//! file with this member's vote and the state that it has accepted.
 //!
-//! A member that finds a peer already running copies that peer's state, and is fenced afterwards.
+//! `rehearsal` runs the same checks and the same conversion on a copy, while the etcd member keeps running.
 //!
-//! `instarctl` reads the same files, so their formats are below the server: etcd's in `instar-etcd`,
-//! and the directory with its record in `instar-storage`.
+//! A member that finds a peer which has already finished the take-over copies that peer's state,
+//! and is fenced afterwards.
+//!
+//! `instarctl` reads the same files, so lower crates define their formats: `instar-etcd` those of
+//! etcd, and `instar-storage` the take-over's directory and record.
 //!
 //! Invariants:
 //! - A waiting member changes no file, and a refusal before the fence leaves nothing behind.
-//! - The record is on disk before a peer learns of it, and names only a complete directory.
+//! - The record is on disk before a peer learns its content, and never refers to a partly written state.
 
 mod agreement;
 mod error;
@@ -51,8 +56,8 @@ use self::member::Member;
 use self::preflight::FreeBytes;
 pub(crate) use self::remaining::watch as watch_remaining;
 
-/// Refuses the `--wal-dir` of a running etcd, and does nothing else unless the data directory is etcd's.
-/// Returns `Break` on a stop signal.
+/// Runs the take-over if the data directory is etcd's. Otherwise it only refuses a `--wal-dir` that
+/// a running etcd uses. Returns `Break` on a stop signal.
 pub(crate) fn run(
     config: &Config,
     clients: &Listeners,

@@ -1,5 +1,5 @@
-//! Decides when to log a condition that lasts: once it has settled, again when it changes, and
-//! otherwise at a long interval.
+//! Decides when to log a lasting condition: after it has persisted briefly, again when it changes,
+//! and otherwise at a long interval.
 
 use tokio::time::Instant;
 
@@ -13,7 +13,7 @@ pub struct Notice {
 }
 
 impl Notice {
-    /// Call it repeatedly with the description of the present condition. Empty stands for none.
+    /// Whether to log `text` now. Call it repeatedly with the current condition, or an empty text if there is none.
     pub fn is_due(&mut self, text: &str) -> bool {
         let now = Instant::now();
         if self.text != text {

@@ -1,9 +1,11 @@
-//! Checks that this process has taken the place of the member whose data it has, and does not run on a copy.
+//! Checks that this process has replaced the etcd member whose data it has, and is not running on a
+//! copy of that data at another address.
 //!
-//! The evidence is a member's request on its peer port. It sends one to the member's peer URLs itself, and so do the
-//! other members, which covers a host that cannot reach its own public address.
+//! The evidence is that a peer request arrives on this process's peer port. The process sends such
+//! a request to the member's registered peer URLs. The other members do so too, which covers a host
+//! that cannot reach its own public address.
 //!
-//! Invariant: until then it neither forwards a client nor counts towards a majority.
+//! Invariant: until the check passes, this process neither forwards clients nor counts towards a majority.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,10 +26,10 @@ use super::preflight;
 use crate::limits;
 use crate::startup::settings::urls;
 
-/// How the requests of members begin, and those of health checks do not.
+/// The first bytes of requests from members, which distinguish them from health checks.
 const PEER_REQUESTS: [&[u8]; 3] = [b"GET /members", b"GET /raft/", b"POST /raft"];
 
-/// Closes every connection to `listeners` until the runtime stops.
+/// Waits for that evidence. Until the runtime stops, connections to `listeners` are closed after their first bytes.
 pub async fn check(
     config: &Config,
     etcd: &EtcdMember,
@@ -52,7 +54,7 @@ pub async fn check(
     })?;
     let (began, mut notice, urls) = (Instant::now(), Notice::default(), own.join(","));
     let is_sole = etcd.members.present.len() == 1;
-    // With the member's own flags, the network may only be late.
+    // If the flags advertise the member's registered URLs, keep waiting: DNS or routing may only be late.
     let has_own_flags = are_advertised(config, &own);
     loop {
         if runs_etcd(peers, &own).await {
@@ -71,7 +73,7 @@ pub async fn check(
             if has_request.load(Ordering::Relaxed) {
                 return Ok(());
             }
-            // This is also the request that the others may be waiting for. A sole member has only former peers.
+            // Other members may be waiting for this request as their evidence. A sole member asks its former peers.
             if !runs_etcd(peers, &others).await && is_sole {
                 return Ok(());
             }
@@ -90,7 +92,7 @@ pub async fn check(
     }
 }
 
-/// With `--force-new-cluster`, passes only for a copy or a sole voter. `etcd` has the members as they are stored.
+/// Allows `--force-new-cluster` only on a copy of the data, or for a sole voter. `etcd` has the stored membership.
 pub async fn check_may_force(
     config: &Config,
     etcd: &EtcdMember,
@@ -109,7 +111,7 @@ pub async fn check_may_force(
     }
 }
 
-/// Predicts the result of both checks while etcd still runs in this member's place.
+/// Predicts the results of `check` and `check_may_force` while the etcd member is still running.
 pub async fn predict(
     config: &Config,
     etcd: &EtcdMember,
@@ -142,7 +144,7 @@ fn are_advertised(config: &Config, own: &[String]) -> bool {
     Url::same_places(&Url::parse_valid(own), &config.advertise_peer_urls)
 }
 
-/// Those of the other members. The flags may name members that were added after this one's last entry.
+/// The other members' peer URLs. The flags may name members that were added after this member's last log entry.
 pub fn peer_urls(config: &Config, etcd: &EtcdMember) -> Vec<String> {
     let flagged = config.initial_cluster.members.iter().filter(|it| it.name != config.name);
     flagged.flat_map(|it| urls(&it.peer_urls)).chain(etcd.peer_urls()).collect()

@@ -1,9 +1,10 @@
-//! The checks that precede a take-over. They run when the member starts, while etcd usually still
-//! has its quorum. A rehearsal and `doctor` run the same functions beside a running etcd.
+//! The checks that precede a take-over. They run when the member starts, while etcd usually still has its quorum.
+//! `rehearse` and `doctor` run the same functions while the etcd member is still running.
 //!
-//! Invariant: whatever the start that follows the take-over could refuse is refused here, or by the
-//! dry run. After the fence, only the disk or the operating system can fail. Ports, certificates and
-//! tokens are checked before the data directory, and the fence's own needs by `TakeoverDir::lock`.
+//! Invariant: any setting or data that would make the normal start fail after the take-over is refused here or by
+//! the dry run, while etcd can still be started again. Once etcd's files are fenced, only the disk or the operating
+//! system can fail. Ports, certificates and tokens are checked earlier, before the data directory is read, and
+//! `TakeoverDir::lock` checks what fencing itself needs.
 
 use std::io;
 use std::path::Path;
@@ -56,8 +57,9 @@ fn is_ranchers(data_dir: &Path) -> bool {
     data_dir.ends_with("server/db/etcd") && data_dir.join("name").is_file()
 }
 
-/// For a process in its member's place, as opposed to one on a copy. etcd keeps running with a leftover
-/// `--force-new-cluster`, and the other voters may be stopped only for their own take-over.
+/// Refuses `--force-new-cluster` if there are other voters. Call it for a process that has replaced
+/// its member, not for one on a copy. The flag may be a leftover with which etcd kept running, and
+/// the other voters may be down only for their own take-over, so forcing could split the cluster.
 pub fn check_not_forced(config: &Config, etcd: &EtcdMember) -> Result<(), TakeoverError> {
     let others = etcd.members.voter_ids().into_iter().filter(|id| *id != etcd.member_id).count();
     if config.force_new_cluster && others > 0 {
@@ -66,7 +68,8 @@ pub fn check_not_forced(config: &Config, etcd: &EtcdMember) -> Result<(), Takeov
     Ok(())
 }
 
-/// A member that joins a running cluster makes no dry run, which would show this too.
+/// Checks that the engine can start and lock its memory. A member that joins a running cluster
+/// skips the dry run, which would otherwise detect this.
 fn check_memory(config: &Config) -> Result<(), TakeoverError> {
     // It reserves its address space, which counts towards the limit on locked memory.
     let _engine = Runtime::new(None)?;

@@ -1,9 +1,9 @@
 //! After a take-over, looks for members that still run etcd.
 //!
-//! Such a member has no quorum, but keeps its clients' connections, and their leases cannot be
-//! renewed. While a voter runs etcd, the clock of the leases is therefore stopped, for at most
-//! `limits::TAKEOVER_LEASE_HOLD` after this process has started. Every member does that, so it holds
-//! whichever of them leads. It only ever lengthens a lease.
+//! Such a member has no quorum, but its clients stay connected to it and cannot renew their leases.
+//! While a voter still runs etcd, lease timers are therefore paused, for at most
+//! `limits::TAKEOVER_LEASE_HOLD` after this process started. Every member pauses its timers, so a
+//! change of leader makes no difference. The pause can only lengthen a lease.
 
 use std::sync::Arc;
 

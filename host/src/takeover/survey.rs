@@ -1,4 +1,4 @@
-//! Asks the members that still run etcd for their members and their quorum.
+//! Asks the members that still run etcd for their member list, and whether they have a quorum.
 //!
 //! It asks every peer URL that any source names: etcd's Raft configuration, its database, the flags,
 //! the peers that run Instar, and the responses themselves. A URL that is out of date does no harm,
@@ -20,7 +20,7 @@ use crate::takeover::agreement::Exchange;
 
 pub struct Survey {
     pub peers: EtcdPeers,
-    /// Keeps the URLs.
+    /// Holds the peer URLs to ask.
     pub exchange: Arc<Exchange>,
 }
 
@@ -50,7 +50,8 @@ impl Survey {
         }
     }
 
-    /// Ends, because the exchange limits the number of URLs.
+    /// Asks every known URL, including those that the responses name. Terminates because `exchange`
+    /// limits the URLs.
     async fn ask_all(&self) -> Vec<(EtcdReport, Members)> {
         let mut asked = BTreeSet::new();
         let mut responses = Vec::new();

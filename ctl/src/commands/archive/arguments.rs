@@ -1,4 +1,4 @@
-//! What the `archive` commands read from their command line alike.
+//! Parses the arguments that the `archive` commands share.
 
 use crate::command_line::Invocation;
 use crate::failure::Failure;

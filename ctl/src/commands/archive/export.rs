@@ -1,4 +1,4 @@
-//! `archive export`: writes a backup of one point, and says how to restore it.
+//! `archive export`: writes a backup of the state at one point in an archive, and prints how to restore it.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;

@@ -1,4 +1,4 @@
-//! Replays an archive in the `instar` binary, which has the engine.
+//! Runs the `instar` binary to replay an archive, because only that binary has the WebAssembly engine.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;

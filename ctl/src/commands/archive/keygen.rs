@@ -1,4 +1,4 @@
-//! `archive keygen`: creates a key of age.
+//! `archive keygen`: creates an encryption key in the format of the `age` tool.
 
 use std::fs::File;
 use std::io::Write as _;

@@ -1,4 +1,5 @@
-//! `archive status`: the histories in an archive, and what they can restore, judged by the names.
+//! `archive status`: lists the histories in an archive and the points that each can restore,
+//! judging only by the objects' names.
 
 use instar_archive::{Catalog, PlanError, Summary, Target, format_time};
 use serde_json::json;

@@ -1,6 +1,6 @@
-//! `console`: makes a member's web console available on a loopback port, through the TLS flags.
+//! `console`: proxies a member's web console to a loopback port, connecting with the TLS flags of `instarctl`.
 //!
-//! Whoever can use that port acts with the client's certificate. Every path therefore starts with a
+//! Anyone who can use that port is authenticated by the client certificate. Every path therefore starts with a
 //! random secret, which keeps out the host's other users as well as other sites in the browser.
 
 mod proxy;

@@ -1,7 +1,7 @@
-//! Passes a browser's requests to a member, with one connection for each of the browser's.
+//! Forwards a browser's requests to a member, with one upstream connection per browser connection.
 //!
-//! Only paths under the secret prefix and `/ui/` are passed on. The member still checks each
-//! request's origin, so only this proxy's own origin is translated.
+//! Only paths under the secret prefix and `/ui/` are forwarded. The proxy rewrites a request's
+//! origin only if it is the proxy's own, so the member still rejects requests from other sites.
 
 use std::convert::Infallible;
 use std::future::pending;

@@ -1,4 +1,4 @@
-//! Asks each of the given endpoints, and says why one cannot be used.
+//! Queries each of the given endpoints, and explains why one cannot be used.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

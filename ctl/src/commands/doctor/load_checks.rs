@@ -1,5 +1,5 @@
-//! Makes the requests that name the cause of overload, lagging watchers, growth and a lack of space.
-//! Their responses also have the status of the archive.
+//! Makes the requests that find the cause of overload, lagging watchers, database growth and a lack
+//! of space. Their responses also include the status of the archive.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! `doctor`: checks this host and the cluster, prints one line per check, and suggests fixes.
 //!
-//! It writes and removes one small file to measure the disk, and changes nothing else. One cause is
-//! one problem: an endpoint that fails is not reported again as a member, and a lost quorum stands
-//! for all missing members.
+//! It writes and removes one small file to measure the disk, and changes nothing else. Each cause
+//! is reported once: an endpoint that fails is not reported again as a member, and a lost quorum is
+//! one problem, not one per missing member.
 
 mod clock;
 mod disk_space;

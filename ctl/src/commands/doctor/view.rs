@@ -1,4 +1,4 @@
-//! The cluster as one endpoint sees it, and what this host finds out about its missing members.
+//! The cluster as one endpoint reports it, and this host's diagnosis of the members that do not respond.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

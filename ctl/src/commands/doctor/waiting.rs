@@ -1,4 +1,4 @@
-//! Asks a member whom it waits for, over HTTP/1, which it serves before it serves gRPC.
+//! Asks a starting member which peers it is waiting for. It uses HTTP/1, which a member serves before gRPC.
 
 use std::time::Duration;
 

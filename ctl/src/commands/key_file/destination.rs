@@ -1,4 +1,4 @@
-//! Where an export goes. A regular file is replaced only by a whole export that is on disk.
+//! The output of an export. A regular file is replaced only after the export is complete and synced to disk.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

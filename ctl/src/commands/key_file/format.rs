@@ -1,4 +1,4 @@
-//! The objects of a file: those that `export` writes, and the output of `etcdctl get -w json`.
+//! The JSON objects in a key file: those that `export` writes, and the output of `etcdctl get -w json`.
 //!
 //! ```text
 //! {"export":"begin","prefix":"/app/"}
@@ -7,8 +7,8 @@
 //! {"export":"end"}
 //! ```
 //!
-//! Equal data gives equal files, so a file has no revision, time or lease ID. The last line has no
-//! count or checksum, so that users can edit the lines before it.
+//! A file has no revision, time or lease ID, so that the same data always gives the same file. The
+//! last line has no count or checksum, so that users can edit the lines before it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Without `--overwrite`, each put is guarded by the absence of its key.
-//! - A key that already has its value is not written, so a second run continues the first.
+//! - A key that already has the file's value is not written, so running the command again resumes an import.
 //! - No put calls a module.
 
 use std::cell::Cell;

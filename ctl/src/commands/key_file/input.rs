@@ -1,7 +1,7 @@
 //! Reads and checks the whole file of an import, and keeps its entries in a temporary file.
 //!
-//! The keys stay in memory, to find duplicates. An export that begins must end. A file without
-//! those two lines, as a filter or a user writes it, is taken as it is.
+//! The keys stay in memory, to find duplicates. A file with the `begin` line of an export must also have the `end`
+//! line, or it is truncated. A file with neither, as a script or a user may write it, is accepted.
 
 use std::collections::HashMap;
 use std::fmt;

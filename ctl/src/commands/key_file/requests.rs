@@ -1,8 +1,8 @@
-//! The requests of an import. Each can be repeated, whole or in parts.
+//! The requests of an import. Each can safely be retried, as a whole or split into smaller requests.
 //!
-//! No API tells a server's limits, or tells a user without the root role about mounts. A *probe*
-//! finds them before the first write: a transaction whose puts name a lease that does not exist,
-//! so that the server refuses it in any case.
+//! No API reports a server's request limits, and only the root role can list mounts. A *probe*
+//! detects both before the first write. It is a transaction whose puts name a lease that does not
+//! exist, so the server always rejects it, and the error shows whether a limit or a mount was hit.
 
 use bytes::Bytes;
 use proto::etcdserverpb as pb;

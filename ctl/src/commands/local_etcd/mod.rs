@@ -1,6 +1,8 @@
-//! The etcd member on this host, for `rehearse` and `doctor`: its process, and the server's checks of its set-up.
+//! The etcd member on this host, for `rehearse` and `doctor`: finds its process, and checks whether
+//! Instar can take it over.
 //!
-//! Invariant: no check of a take-over is repeated here. The server's binary runs its own (`engine`).
+//! Invariant: the take-over's checks are not duplicated here. `engine` runs them in the server
+//! binary, so they cannot differ from those of a real take-over.
 
 pub mod engine;
 pub mod process;

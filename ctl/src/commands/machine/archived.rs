@@ -1,4 +1,5 @@
-//! `--from-archive`: compares a state machine with the one that was active, on real entries.
+//! `--from-archive`: runs a state machine on an archive's log entries, and compares its results
+//! with those of the state machine that was active at the time.
 
 use std::path::Path;
 

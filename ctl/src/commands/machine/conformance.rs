@@ -1,5 +1,5 @@
-//! Runs the checks of `machine test` in the `instar` binary, which has the engine, and prints their
-//! results.
+//! Runs the checks of `machine test` in the `instar` binary, which has the WebAssembly engine, and
+//! prints their results.
 
 use std::path::Path;
 use std::process::Stdio;

@@ -2,9 +2,10 @@
 //! activates it.
 //!
 //! Invariants:
-//! - Only the activation and `--finalise` change what the cluster does, and each is one log entry. The
-//!   cluster's state alone decides where a run begins, so it can be repeated after any interruption.
-//! - A fault ends it. A difference goes into the plan, because it may be the purpose of the change.
+//! - Only the activation and `--finalise` change the cluster's behaviour, and each is one log entry. The first step
+//!   to run is derived from the cluster's state, so the command can be repeated after any interruption.
+//! - A fault of the new state machine, such as a trap, aborts the deployment. A result that merely differs from the
+//!   active machine's is listed in the plan, because it may be the purpose of the change.
 
 use bytes::Bytes;
 use proto::instar::v1 as pb;

@@ -1,6 +1,7 @@
-//! A project's copy of the library: its version, and how it is replaced.
+//! A project's copy of the built-in state machine's library: finds its version, and updates it.
 //!
-//! Invariant: only files whose content a release has written are overwritten or deleted.
+//! Invariant: a file is overwritten or deleted only if it still has the content that a release
+//! wrote, so a user's edits are never lost.
 
 use std::collections::BTreeMap;
 use std::path::Path;

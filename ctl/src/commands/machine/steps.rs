@@ -1,4 +1,4 @@
-//! The requests that take long, each with its progress on stderr.
+//! The slow requests of the `machine` commands, which report their progress on stderr.
 
 use std::time::Duration;
 

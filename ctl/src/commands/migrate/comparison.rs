@@ -1,4 +1,5 @@
-//! Verifies that both clusters hold the same data at a revision, for which they need the same compaction.
+//! Verifies that both clusters hold the same data at a revision. HashKV covers the history, so two
+//! hashes are comparable only if both clusters are compacted to the same revision.
 
 use std::time::Duration;
 
@@ -62,8 +63,8 @@ pub async fn prove_copy(old: &Client, new: &Client, revision: i64) -> Result<(),
     }
 }
 
-/// A quick check that `revision` has changed the same keys in the same way. A client's write to the new cluster
-/// fails it, and so does a compaction of the old cluster past `revision`.
+/// A quick check that `revision` made the same changes in both clusters. Returns false if a client
+/// wrote that revision to the new cluster, or if the old cluster is compacted past it.
 pub async fn has_same_revision(old: &Client, new: &Client, revision: i64) -> Result<bool, Failure> {
     if revisions::current(old).await? < revision {
         return Ok(false);
@@ -136,8 +137,9 @@ pub async fn compare(
         Err(failure) if failure.cause == Cause::Compacted => {}
         result => return result,
     }
-    // etcd 3.4 and early releases of 3.5 do not hash the revision of their last compaction, where an idle
-    // cluster stays. They do serve its keys, and have no older history. After a later compaction, this fails too.
+    // etcd 3.4 and early releases of 3.5 refuse HashKV at their compact revision, which is where an
+    // idle cluster stays. They still serve its keys, and no older history exists, so compare the
+    // keys instead. If the cluster is compacted past the revision, that fails too.
     compare_keys(old_cluster, new_cluster, revision).await?;
     match compaction {
         Compaction::Repeat => compact(new_cluster, revision).await,

@@ -1,4 +1,5 @@
-//! Tells the expiry of a lease, which makes a revision without any client, from a client's write.
+//! Distinguishes revisions caused by lease expiry from clients' writes. Leases go on expiring after
+//! the old cluster's clients have stopped, and that must not delay the switch.
 
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
@@ -11,8 +12,8 @@ use crate::commands::support::revisions;
 use crate::commands::support::watch_stream::{WatchStream, key_request};
 use crate::failure::Failure;
 
-/// Whether each later revision has only deleted the keys of one lease that has ended. A revocation looks the same,
-/// and its lease expires on the new cluster too.
+/// Whether every revision after `revision` only deleted the keys of one lease that no longer exists. A client's
+/// revocation looks the same, which is harmless: that lease expires on the new cluster too.
 pub async fn only_expiries_after(client: &Client, revision: i64) -> Result<bool, Failure> {
     let latest = revisions::current(client).await?;
     if latest == revision {
@@ -41,7 +42,7 @@ pub async fn only_expiries_after(client: &Client, revision: i64) -> Result<bool,
     Ok(false)
 }
 
-/// The lease that all keys had, if the events only delete.
+/// If all events delete keys that were attached to the same lease, returns that lease.
 fn emptied_lease(events: &[Event]) -> Option<i64> {
     let lease = |event: &Event| event.prev_kv.as_ref().map_or(0, |pair| pair.lease);
     let first = lease(events.first()?);

@@ -1,4 +1,5 @@
-//! Stops the replay's writes once the new cluster is promoted, and keeps the record of a rest true (`records`).
+//! Guards the writes of `migrate` to the new cluster. It stops them once that cluster is promoted,
+//! and removes the rest record (see `records`) before the replay writes another revision.
 
 use std::cell::Cell;
 use std::time::Instant;
@@ -27,9 +28,9 @@ pub fn check_not_after(records: &Records, last: i64) -> Result<(), Failure> {
 
 pub struct Fence<'a> {
     new: &'a Client,
-    /// When the last check began that found no promotion.
+    /// The start time of the last check that found the new cluster not promoted.
     checked: Cell<Option<Instant>>,
-    /// Whether the record of a rest may exist. The lock orders its grant and its revocation.
+    /// Whether a rest record may exist. The lock keeps the writing and the removal of that record in order.
     may_rest: Mutex<bool>,
 }
 
@@ -55,12 +56,13 @@ impl<'a> Fence<'a> {
         Ok(())
     }
 
-    /// Call it before a write that makes a revision. The new cluster has confirmed all up to `replayed`.
+    /// Call it before a write that creates a revision. `replayed` is the last revision that the new
+    /// cluster confirmed.
     pub async fn before_revision(&self, replayed: i64) -> Result<(), Failure> {
         let mut may_rest = self.may_rest.lock().await;
         if *may_rest {
             let records = self.check().await?;
-            // Nothing is in flight after a rest.
+            // No write is in flight while the replay is idle, so a later revision is another client's.
             check_not_after(&records, replayed)?;
             if records.rest() != Rest::Unrecorded {
                 retried(async || records.end_rest(self.new).await).await?;
@@ -70,7 +72,8 @@ impl<'a> Fence<'a> {
         self.before_write().await
     }
 
-    /// Records a rest at the revision of `records`, if `is_resting` holds once no revision can begin.
+    /// Writes a rest record for the revision of `records`, if `is_resting` still holds under the
+    /// lock that keeps the replay from starting a revision.
     pub async fn rest(
         &self,
         records: &Records,

@@ -1,11 +1,14 @@
-//! Decides whether the new cluster's leases may be renewed, in a process that does not replay: `migrate` before it has
-//! proved the copy, and `migrate --renew-only`.
+//! Decides whether to renew the new cluster's leases while this process does not replay: in
+//! `migrate` until it has verified the copy, and in `migrate --renew-only`.
 //!
-//! A client of the new cluster must be able to lose its lease. So each revision there needs evidence that it is the
-//! replay's: the record of a rest at that revision, or the same changes in the old cluster. If the old cluster is
-//! down and there is no record, the replay was killed while it wrote. The revision at that time is then trusted.
+//! Renewal must stop once clients use the new cluster, or a dead client's lease would never expire.
+//! Leases are therefore renewed only with evidence that the replay wrote the new cluster's latest
+//! revision: a rest record for that revision (see `records`), or the same changes in the old
+//! cluster. If the old cluster is down and no rest record exists, the replay was killed while it
+//! was writing. The new cluster's revision at that moment is then assumed to be the replay's.
 //!
-//! Invariant: without the old cluster or a record, at most one revision is trusted.
+//! Invariant: a process trusts at most one revision without evidence, so the next write by a client
+//! stops the renewals.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -26,7 +29,7 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// No other process writes revisions, so this one may record a rest.
+    /// No other process writes revisions, so this process may write a rest record.
     Replay,
     RenewOnly,
 }
@@ -115,7 +118,7 @@ impl<'a> Keeper<'a> {
                 let now = self.new.call(Records::read).await?;
                 now.check_not_promoted()?;
                 self.trust = Trust::Assumed(now.revision);
-                // Otherwise each restart would trust the clients' latest revision.
+                // Persist the assumption, or each restart would trust whatever clients have written since.
                 if self.role == Role::Replay {
                     self.new.call(async |new| now.record_rest(new).await).await?;
                 }

@@ -1,5 +1,5 @@
-//! Mirrors leases. A lease exists on the new cluster for as long as on the old one, and does not
-//! expire there before.
+//! Mirrors the old cluster's leases on the new cluster. A lease exists on the new cluster for as
+//! long as it exists on the old one, and never expires there first.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,8 @@ pub struct LeaseMirror<'a> {
     leases: &'a RefCell<BTreeMap<i64, Lease>>,
     /// Orders the grant of an ID after its revocation.
     changing: Mutex<()>,
-    /// Whether the new cluster is known to be the copy. At an equal revision, the endpoints may be swapped.
+    /// Whether the new cluster is known to be the copy. While both are at the same revision, the
+    /// operator may have swapped the endpoints, and a revocation would then hit the live cluster.
     is_direction_known: Cell<bool>,
 }
 
@@ -50,13 +51,13 @@ impl<'a> LeaseMirror<'a> {
         })
     }
 
-    /// Call it if this run has created the new cluster, or the old one is ahead of it.
+    /// Call it once the endpoints cannot be swapped: this run created the new cluster, or the old cluster is ahead.
     pub fn confirm_direction(&self) {
         self.is_direction_known.set(true);
     }
 
-    /// Grants and revokes leases to match the old cluster: those without keys appear in no revision.
-    /// `replayed` waits until the new cluster has a revision.
+    /// Grants and revokes leases to match the old cluster. This needs polling, because a lease without keys appears
+    /// in no revision. `replayed` waits until the new cluster has reached the given revision.
     pub async fn sync(&self, replayed: impl AsyncFn(i64)) -> Result<(), Failure> {
         // Copy the set before the request, so that a lease missing from the response must have been
         // deleted.
@@ -64,21 +65,22 @@ impl<'a> LeaseMirror<'a> {
         let old = client_leases(self.old).await?;
         let revision = revisions::current(self.old).await?;
         self.grant(&old - &known, revision).await?;
-        // The revisions until then may attach keys to a lease that has since expired.
+        // Revoke only afterwards: revisions up to this one may attach keys to a lease that has since expired.
         replayed(revision).await;
         let reused = self.reused(old.iter().copied(), i64::MAX);
         self.revoke_all(&(&known - &old) | &reused, revision).await?;
         self.grant(reused, revision).await
     }
 
-    /// Those of the IDs that have the fallback TTL, and may belong to another lease at `revision`.
+    /// The IDs whose lease was gone from the old cluster before `revision`, and was copied with the
+    /// fallback TTL. At `revision`, such an ID may belong to a new lease with another TTL.
     pub fn reused(&self, ids: impl Iterator<Item = i64>, revision: i64) -> BTreeSet<i64> {
         let leases = self.leases.borrow();
         let gone_after = |id: &i64| leases.get(id)?.gone_after;
         ids.filter(|id| gone_after(id).is_some_and(|it| it < revision)).collect()
     }
 
-    /// Leaves out those that have keys, or that a revision after `revision` uses.
+    /// Revokes the leases on the new cluster, except those that have keys or that a revision after `revision` uses.
     pub async fn revoke_all(&self, ids: BTreeSet<i64>, revision: i64) -> Result<(), Failure> {
         let _changing = self.changing.lock().await;
         let ids = stream::iter(ids.into_iter().map(Ok));
@@ -129,7 +131,7 @@ impl<'a> LeaseMirror<'a> {
         let removed = self.leases.borrow_mut().remove(&id);
         let has_fallback_ttl = removed.is_some_and(|it| it.gone_after.is_some());
         if !self.is_direction_known.get() && !has_fallback_ttl {
-            // It expires unless a client renews it. Without keys, that makes no revision.
+            // The lease is no longer renewed here, so it expires. It has no keys, so that creates no revision.
             return Ok(());
         }
         self.fence.before_write().await?;

@@ -8,8 +8,12 @@
 //! 4. Keeps replaying until the clients are switched over, then reports how long ago the last write
 //!    was.
 //!
-//! An expiring lease deletes its keys in a revision of its own, so the new cluster's leases are
-//! renewed from the start (`renewal`, `keeper`), and follow those of the old cluster (`leases`).
+//! A lease that expired on the new cluster would delete its keys in a revision that the old cluster
+//! lacks. `migrate` therefore renews the new cluster's leases from the start (`renewal`, `keeper`),
+//! and grants and revokes them to match the old cluster (`leases`).
+//!
+//! A *standby* is a new cluster that `migrate` keeps in sync. To *promote* it is to mark it
+//! permanently as independent, so that clients can write to it.
 //!
 //! The command resumes from the new cluster's revision. It can be stopped and restarted as long as
 //! no lease expires in between. Nothing else may write to the new cluster until the clients are
@@ -142,7 +146,7 @@ pub async fn promote(mut invocation: Invocation) -> Result<(), Failure> {
     let timeout = invocation.duration("command-timeout");
     let new = Client::connect(&settings, Some(timeout)).await?;
     let records = Records::read(&new).await?;
-    // A standby lacks the record too if its source was lost while a revision was copied.
+    // A real standby also lacks the rest record if the old cluster was lost during a replay, so only warn.
     if records.rest() == Rest::Unrecorded && records.check_not_promoted().is_ok() {
         eprintln!(
             "warning: {destination} has no record of being a copy. If it is the old cluster, promote the new \
@@ -275,7 +279,7 @@ async fn create_data_dirs(invocation: &Invocation, settings: &Settings) -> Resul
         ));
     }
     let Some(first) = members.first() else { return Ok(()) };
-    // Beside a real data directory, because `{name}` may also name a parent, such as a volume.
+    // The file goes next to the first member's data directory, since `{name}` may also be in a parent's name.
     let file = format!("{}.migration.snapshot", pattern.replace("{name}", &first.name));
     let part = format!("{file}.part");
     // Both files hold all keys, so they are deleted even if the migration fails.
@@ -311,7 +315,7 @@ fn new_cluster(settings: &Settings, destination: &str) -> Settings {
         endpoint if endpoint.contains(":/") => endpoint.to_owned(),
         endpoint => format!("http://{endpoint}"),
     });
-    // Only the server's limit applies to a revision.
+    // Lift the client's size limit: a revision may be as large as the server accepts.
     Settings {
         endpoints: endpoints.collect(),
         request_bytes_max: i32::MAX as usize,

@@ -1,4 +1,5 @@
-//! Checks the modules of both clusters at the start, so that none of them spoils the switch.
+//! Checks both clusters' modules before the migration starts. A module that is enabled on the new cluster would
+//! change the replayed writes, and a mount that is missing there would store a client's call as an ordinary key.
 
 use proto::instar::v1::{ListModulesRequest, ModuleStatus};
 

@@ -12,7 +12,7 @@ use crate::commands::support::revisions;
 use crate::settings::Settings;
 use crate::{go, logging};
 
-/// An election takes less, and is not logged.
+/// An outage is logged only after this long, so that a leader election causes no warning.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -1,12 +1,13 @@
-//! What `migrate` records in the new cluster: that it is promoted, and the revision at which the replay rests.
+//! The two markers that `migrate` stores in the new cluster. The *promotion record* says that the
+//! cluster is promoted. The *rest record* says that the replay is idle, and at which revision.
 //!
-//! Each record is a lease without keys. etcd stores those durably too, and they change no key, no revision and no
-//! HashKV. A record's ID ends with part of its cluster's ID, so a record that arrives in a snapshot does not count
-//! in the restored cluster. `docs/on-disk-format.md` has the format.
+//! Each record is a lease without keys, because etcd also stores those durably, and they change no key, no revision
+//! and no HashKV. A record's lease ID ends with part of its cluster's ID, so a record that a snapshot carries into
+//! another cluster is ignored there. `docs/on-disk-format.md` has the format.
 //!
 //! Invariants:
 //! - A cluster's own promotion is never revoked.
-//! - While the record of a rest exists, `migrate` writes no revision. So any later revision is a client's.
+//! - While a rest record exists, `migrate` writes no revision. A client therefore wrote any later revision.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::commands::rpc;
 use crate::commands::support::revisions;
 use crate::failure::{self, Cause, Failure};
 
-/// A process writes only if it has looked for a promotion within this time.
+/// `migrate` writes only if it has checked within this time that the cluster is not promoted.
 pub const CHECK_VALIDITY: Duration = Duration::from_secs(2);
 
 /// "promo" and "promn" in ASCII.
@@ -28,7 +29,7 @@ const REST: i64 = 0x70_726f_6d6e;
 const CLUSTER_BITS: u32 = 24;
 /// 100 years. etcd 3.4 cannot represent an expiry after the year 2262.
 const TTL_S: i64 = 3_153_600_000;
-/// The TTL of a rest exceeds `TTL_S` by its revision, modulo this.
+/// A rest record stores its revision in its TTL, which is `TTL_S + revision % REVISIONS`.
 const REVISIONS: i64 = 1 << 30;
 
 /// A cluster's revision and its records.
@@ -39,7 +40,7 @@ pub struct Records {
     rest_ttl_s: Option<i64>,
 }
 
-/// What the record of a rest says about the cluster's revision.
+/// Whether a rest record exists, and whether it names the cluster's current revision.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Rest {
     Unrecorded,
@@ -80,7 +81,7 @@ impl Records {
         }
     }
 
-    /// Records that the replay rests at the revision that was read.
+    /// Records that the replay is idle at `self.revision`.
     pub async fn record_rest(&self, client: &Client) -> Result<(), Failure> {
         if self.rest_ttl_s.is_some() {
             self.end_rest(client).await?;
@@ -99,7 +100,8 @@ impl Records {
         self.remove_inherited(client).await
     }
 
-    /// Revokes the records of other clusters. They would count again in a later copy at those clusters' URLs.
+    /// Revokes the records that a snapshot brought from other clusters. A later copy that is restored with such a
+    /// cluster's peer URLs gets the same cluster ID, and would take those records for its own.
     pub async fn remove_inherited(&self, client: &Client) -> Result<(), Failure> {
         let own = [PROMOTION, REST].map(|kind| id(kind, self.cluster_id));
         for id in all_leases(client).await? {
@@ -117,7 +119,7 @@ pub async fn client_leases(client: &Client) -> Result<BTreeSet<i64>, Failure> {
 }
 
 async fn all_leases(client: &Client) -> Result<impl Iterator<Item = i64>, Failure> {
-    // etcd lists the leases of the member, which may lag.
+    // etcd lists leases from the member's local state, which may lag, so make a linearizable read first.
     revisions::current(client).await?;
     let listed = rpc!(client, Read, lease.lease_leases(pb::LeaseLeasesRequest {}))?;
     Ok(listed.leases.into_iter().map(|lease| lease.id))

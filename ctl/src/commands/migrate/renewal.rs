@@ -18,10 +18,10 @@ use crate::settings::Settings;
 
 /// etcd's minimum TTL is two seconds.
 const RENEW_INTERVAL: Duration = Duration::from_millis(250);
-/// After a crash, nine tenths of a TTL are therefore left to start again.
+/// Renewing this often leaves nine tenths of a TTL in which to restart `migrate` after a crash.
 const RENEWALS_PER_TTL: u32 = 10;
 const RENEWAL_BATCH: usize = 1_000;
-/// After this long, renewals move to another member. A frozen one keeps its connection for longer than a TTL.
+/// After this long, renewals move to another member. A frozen member's connection can stay open longer than a TTL.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The TTL for a lease that the old cluster has already deleted. Its keys will be deleted soon. The number is
 /// unusual, so that a later run recognises it.
@@ -32,7 +32,7 @@ pub struct Renewer {
     /// The leases that exist on the new cluster.
     pub leases: RefCell<BTreeMap<i64, Lease>>,
     is_active: Cell<bool>,
-    /// When no lease was last left overdue.
+    /// The last time at which every lease that was due had been renewed.
     pub completed: Cell<Option<Instant>>,
 }
 
@@ -42,7 +42,8 @@ pub struct Lease {
     renewed: Option<(Instant, Duration)>,
     /// The last revision that attaches a key to it.
     pub last_use: i64,
-    /// If it has the fallback TTL: a revision after which the old cluster lacked it. Its ID may be granted again.
+    /// Set if the lease was granted with the fallback TTL: a revision by which the old cluster had
+    /// deleted it. After that revision, the old cluster may use the ID for a new lease.
     pub gone_after: Option<i64>,
 }
 

@@ -1,7 +1,7 @@
 //! Replays the old cluster's revisions on the new one, with many in flight.
 //!
-//! A transaction that overtakes its predecessor has no effect (`revision`), and is sent again with all after it.
-//! The window then shrinks.
+//! Each revision is one transaction. If a transaction arrives before its predecessor, its conditions fail and it
+//! has no effect (`revision`). It is then sent again with all later ones, and fewer are kept in flight.
 //!
 //! Invariant: the queue starts with the revision after the last one that the new cluster has confirmed.
 
@@ -27,7 +27,8 @@ use crate::failure::{Cause, Failure};
 
 pub const COMPACTED_PAST: &str = "the old cluster was compacted past the new cluster's revision";
 
-/// The revisions that wait in memory. Later ones wait in the old cluster, until it is compacted.
+/// The memory for revisions that wait to be replayed. Later ones are read from the old cluster once
+/// there is room, which works only until that cluster compacts them.
 const QUEUE_BYTES: usize = 256 << 20;
 const IN_FLIGHT: usize = 1_000;
 const IN_FLIGHT_BYTES: usize = 1 << 20;
@@ -102,8 +103,8 @@ impl<'a> Replayer<'a> {
         failure.map(|why| format!("the old cluster: {why}"))
     }
 
-    /// Empties the queue into the new cluster. A standby waits at a limit that the operator can raise, because
-    /// its leases would expire after an exit.
+    /// Sends the queued revisions to the new cluster. At a limit that the operator can raise, such as the quota, a
+    /// standby retries instead of exiting, because the new cluster's leases would expire after an exit.
     pub async fn send(&self, is_etcd: bool, is_standby: bool) -> Result<Infallible, Failure> {
         let mut window = 1;
         // The last revision whose response was lost.
@@ -196,7 +197,8 @@ impl<'a> Replayer<'a> {
         Some((next.transaction(previous_applied), next.bytes))
     }
 
-    /// If the revision at this place in the queue lacks a lease, grants those of the next ones with it.
+    /// If the revision at `place` in the queue uses a lease that the new cluster lacks, grants that
+    /// lease, and in the same round the missing leases of the following revisions.
     async fn grant_leases(&self, place: usize) -> Result<(), Failure> {
         let missing = |count| {
             let queue = self.queue.borrow();
@@ -243,7 +245,8 @@ impl<'a> Replayer<'a> {
         self.confirm(response.header.unwrap_or_default().revision, unconfirmed.get())
     }
 
-    /// Records that the new cluster has advanced to `reached`, which must not be after the last that was `sent`.
+    /// Records that the new cluster is at revision `reached`. Fails if that is after `sent`, the
+    /// last revision that the replay can have written, or if the cluster has not advanced.
     fn confirm(&self, reached: i64, sent: i64) -> Result<(), Failure> {
         let next = self.revision() + 1;
         if !(next..=sent).contains(&reached) {
@@ -267,7 +270,7 @@ async fn spacing(last_sent: Instant, is_etcd: bool) {
     if is_etcd {
         tokio::time::sleep_until((last_sent + ETCD_SPACING).into()).await;
     } else {
-        // The connection's tasks write the whole request meanwhile. They would interleave the frames of several.
+        // Let the connection's tasks write the whole request. Otherwise they interleave several requests' frames.
         tokio::task::yield_now().await;
     }
 }

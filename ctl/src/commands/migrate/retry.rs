@@ -1,4 +1,4 @@
-//! Keeps a migration running through errors that pass. The client itself retries after a lost connection.
+//! Retries the requests of a migration after transient errors. The client itself retries after a lost connection.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::logging;
 pub const INTERVAL: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The errors of a busy member, of one that lags or stops, and of a token that a change has outdated.
+/// Whether a retry can succeed: the member is busy, lags or is stopping, or an auth change has outdated the token.
 fn is_transient(cause: Cause) -> bool {
     matches!(cause, Cause::Deadline | Cause::NoConnection | Cause::NotProposed | Cause::Busy)
         || matches!(cause, Cause::FutureRevision | Cause::InvalidToken | Cause::OldAuthRevision)
@@ -31,8 +31,8 @@ pub async fn retried<T>(step: impl AsyncFn() -> Result<T, Failure>) -> Result<T,
     }
 }
 
-/// Runs a step every second, or for a fifth of the time if it is slow. Its failure must not end the replay,
-/// so the last step of a migration runs it again.
+/// Repeats a step with pauses of a second, or up to a minute so that a slow step takes about a fifth of the time. A
+/// failure is only logged, because it must not end the replay. The final check of a migration runs the step again.
 pub async fn poll(subject: &str, step: impl AsyncFn() -> Result<(), Failure>) -> Infallible {
     let mut warned = None;
     loop {

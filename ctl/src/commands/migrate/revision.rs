@@ -1,8 +1,9 @@
 //! One revision of the old cluster, and the transaction that repeats it, whatever its size.
 //!
-//! etcd's API has no condition on the store's revision. Conditions on the keys of this revision and of the one
-//! before take its place, so that a transaction has no effect if it arrives twice or too early. The exception is a
-//! second copy of a creation that arrives after the deletion of its key, which counts as another client's write.
+//! A transaction must have no effect if it arrives twice or too early, but etcd's API cannot compare the store's
+//! revision. The transaction therefore compares the mod revisions of a key from this revision and of a key from the
+//! previous one. One case escapes: a duplicate of a put that created a key, if it arrives after that key was
+//! deleted. It is applied, and `migrate` then reports it as another client's write.
 
 use std::time::Instant;
 
@@ -50,8 +51,9 @@ impl Revision {
         self.bytes > 1 << 20 || self.events.len() > OPERATIONS_MAX
     }
 
-    /// A condition that holds at this revision, and neither at nor just before any of those `in_flight`.
-    /// `None` if the next revision has to wait.
+    /// A condition with which the next transaction checks that this revision has been applied. It
+    /// is false at, and just before, each of the revisions `in_flight`. `None` if the next revision
+    /// must wait for this one's response.
     pub fn applied<'a>(&self, in_flight: impl Iterator<Item = &'a Self>) -> Option<pb::Compare> {
         if self.bytes > ORDERED_BYTES {
             return None;

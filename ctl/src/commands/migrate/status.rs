@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use super::renewal::Renewer;
 use crate::go;
 
-/// The revisions of the old cluster that are kept to measure the lag: an hour's. A longer lag is still exact until
-/// the new cluster has reached them all.
+/// How many samples of the old cluster's revision are kept to measure the lag: an hour's worth. A
+/// longer lag is still exact until the new cluster has passed all samples.
 const SAMPLES_MAX: usize = 3_600;
 /// The limits of a healthy standby. Kubernetes' shortest TTL is 15 s.
 const LAG_MAX: Duration = Duration::from_secs(60);

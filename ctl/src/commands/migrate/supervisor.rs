@@ -1,4 +1,5 @@
-//! Reports a migration's lag, verifies it from time to time, and makes its last step. It never switches clients.
+//! Reports a migration's lag, compares the clusters periodically, and makes the final check before
+//! the operator switches the clients over. It never switches clients itself.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -39,7 +40,8 @@ pub struct Finished {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Promotion {
     Now,
-    /// The command may be run again: by a script, by a supervisor after SIGTERM, or to copy the users.
+    /// Promotion is left to `instarctl promote`, because `migrate` may be run again: by a script,
+    /// by a process supervisor after SIGTERM, or to copy the users.
     ByOperator,
 }
 
@@ -74,7 +76,8 @@ pub struct Migration<'a> {
     pub status: &'a Status<'a>,
     pub users: Users<'a>,
     pub verify_every: Duration,
-    /// The last compaction that was repeated, or 1. A comparison holds it, because the hashes depend on it.
+    /// The last compaction that was repeated on the new cluster, or 1. A comparison holds this
+    /// lock, because a compaction would change the hashes.
     pub compacted: Mutex<i64>,
     pub warned_of_rest: Cell<Option<Instant>>,
 }
@@ -93,7 +96,7 @@ impl Migration<'_> {
         }
     }
 
-    /// A failure, such as a full quota, must not end the replay.
+    /// Writes a rest record if the replay is idle. A failure, such as a full quota, must not end the replay.
     async fn rest(&self, records: &Records) {
         let revisions = || [self.replayer.revision(), self.replayer.last_received()];
         let is_resting = || revisions() == [records.revision; 2];
@@ -129,7 +132,7 @@ impl Migration<'_> {
         }
     }
 
-    /// A snapshot of etcd 3.4 every second would keep that cluster busy.
+    /// Like `sync_users`, but less often for etcd 3.4, where each check downloads a snapshot.
     async fn poll_users(&self) -> Result<(), Failure> {
         match &self.users {
             Users::Followed(users) if users.has_recent_snapshot(self.verify_every) => Ok(()),
@@ -309,7 +312,7 @@ async fn revision(client: &Client) -> Result<i64, Failure> {
     retried(async || revisions::current(client).await).await
 }
 
-/// Revisions that have not arrived have no known age.
+/// Describes the lag. It is unknown while no revision is queued, so the time since the last one is given instead.
 fn delay_text(lag: Option<Duration>, since_last_write: Duration) -> String {
     match lag {
         Some(lag) => format!("with a lag of {}", in_milliseconds(lag)),

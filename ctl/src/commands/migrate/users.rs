@@ -1,7 +1,7 @@
 //! Mirrors users, roles and whether authentication is on. Their changes make no revision.
 //!
-//! Only a snapshot has the hashes of the passwords, so one is read whenever the auth revision has changed.
-//! etcd 3.4 has no AuthStatus call, so there a snapshot is also the only source of that revision.
+//! Password hashes are available only in a snapshot, so a snapshot is downloaded whenever the auth revision
+//! changes. etcd 3.4 has no AuthStatus call, so even reading its auth revision needs a snapshot.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -58,7 +58,7 @@ impl<'a> UserMirror<'a> {
         Ok(Self { old, new, agreed: Mutex::default(), last_snapshot: Cell::default() })
     }
 
-    /// Whether the old cluster's status takes a snapshot, and the last one is younger than `age`.
+    /// Whether the old cluster's status has to be read from a snapshot (etcd 3.4), and that was done within `age`.
     pub fn has_recent_snapshot(&self, age: Duration) -> bool {
         self.last_snapshot.get().is_some_and(|it| it.elapsed() < age)
     }
@@ -80,14 +80,15 @@ impl<'a> UserMirror<'a> {
         Ok(())
     }
 
-    /// `may_write` is asked after the reads, which can wait through an outage.
+    /// Copies users and roles to the new cluster. `may_write` is called only after the reads,
+    /// because they can block during an outage, and the new cluster may be promoted meanwhile.
     pub async fn sync(
         &self,
         may_write: impl AsyncFn() -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let mut agreed = self.agreed.lock().await;
         let [old, new] = [self.old_status().await?, status(self.new).await?];
-        // If the old cluster has never had users, those of the new one are the operator's.
+        // If the old cluster has never had users, the operator created those of the new cluster: keep them.
         if *agreed == Some([old, new]) || old.1 <= 1 {
             return Ok(());
         }

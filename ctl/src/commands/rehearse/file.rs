@@ -1,6 +1,6 @@
-//! Reads etcd's flags from a file: one of variables, a Pod manifest, or etcd's configuration file.
+//! Reads etcd's flags from a file of environment variables, a Pod manifest, or etcd's configuration file.
 //!
-//! Invariant: a file whose meaning is not certain is an error. It never stands for the default flags.
+//! Invariant: an ambiguous file is an error. It is never treated as if etcd ran with its default flags.
 
 use std::path::{Path, PathBuf};
 

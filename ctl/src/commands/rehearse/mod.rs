@@ -1,11 +1,11 @@
-//! `rehearse`: tries a take-over beside a running etcd member.
+//! `rehearse`: a dry run of a take-over, while the etcd member keeps running.
 //!
-//! This process asks etcd for a snapshot, its revisions and its hash. The server's binary (`local_etcd`) converts
-//! the snapshot, replays etcd's WAL, and compares the results with those.
+//! This process gets a snapshot, the later revisions and HashKV from etcd. The server binary (`local_etcd`)
+//! converts the snapshot, replays etcd's WAL, and compares its own revisions and hash with etcd's.
 //!
 //! Invariants:
 //! - It changes nothing in etcd, and none of its files.
-//! - Whatever ends it early is a finding, so that it never passes with a check left out.
+//! - Any error that ends the command early is reported as a finding, so it never passes with a check skipped.
 
 mod file;
 mod flags;

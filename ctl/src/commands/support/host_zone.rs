@@ -1,4 +1,5 @@
-//! Finds out whether chrono has understood `TZ`. It silently uses the system's zone or UTC otherwise.
+//! Checks that the chrono crate has understood the `TZ` variable. Otherwise chrono silently falls
+//! back to the system's time zone or UTC.
 
 use std::path::Path;
 

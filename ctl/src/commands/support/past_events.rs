@@ -1,6 +1,7 @@
 //! Reads the events of past revisions with a watch, which works on etcd too.
 //!
-//! A watch has no last revision. The reader ends at a later event, or at a progress notification.
+//! A watch request has no end revision. The reader therefore stops at the first event after the
+//! wanted range, or at a progress notification.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

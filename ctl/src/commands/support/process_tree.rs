@@ -1,8 +1,7 @@
 //! Finds and stops all the processes that a command has started.
 //!
-//! The command stays in this process group, so it keeps the terminal and gets Ctrl-C. Its
-//! processes are found through their parents instead. This process adopts those whose parent has
-//! exited, so none can leave the tree.
+//! The command stays in this process group, so that it keeps the terminal and gets Ctrl-C. Its descendants are
+//! therefore found by parent ID instead of by group. This process adopts orphaned descendants, so none can escape.
 
 use std::collections::HashSet;
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! When revisions were made, as far as one member knows.
+//! Looks up the wall-clock times of revisions, as far as one member has recorded them.
 
 use instar_archive::{clock, format_time};
 use proto::instar::v1::{RevisionTime, RevisionTimesRequest};

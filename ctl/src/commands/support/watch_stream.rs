@@ -1,8 +1,8 @@
 //! A watch on its own stream, which resumes after a lost connection without missing events.
 //!
-//! Every response advances the resume revision: to its last event, or to its header revision if it
-//! has no events. This also covers a watch that has not yet received any event. A fragment
-//! does not: after a reconnect the server repeats its events, and they are skipped here.
+//! Every response advances the resume revision: to its last event, or to its header revision if it has no events.
+//! This also covers a watch that has not yet received any event. A fragment of a response does not advance it:
+//! after a reconnect the server repeats the fragment's events, and they are skipped here.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -1,5 +1,5 @@
-//! `tenant delete`. The keys and leases go in ordinary requests, so that watchers and modules see them, and
-//! other clients wait for at most one page.
+//! `tenant delete`. It deletes the tenant's keys and leases with ordinary requests, page by page,
+//! so that watchers and modules see the deletions, and other clients wait for at most one page.
 //!
 //! Invariant: every step can be repeated, so running the command again resumes it.
 

@@ -1,4 +1,4 @@
-//! Prints tenants: their usage beside their limits.
+//! Prints each tenant's usage and limits.
 
 use instar_config::logging::printable;
 use proto::instar::v1 as pb;

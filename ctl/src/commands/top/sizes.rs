@@ -1,4 +1,4 @@
-//! `top --by size`: what takes the space. It reads all data, so it runs once.
+//! `top --by size`: shows what uses the database's space. It reads all data, so it runs once and does not refresh.
 
 use std::cmp::Reverse;
 use std::time::Duration;

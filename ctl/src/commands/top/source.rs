@@ -1,5 +1,5 @@
-//! The connection of a `top` that keeps running. After a failure it tries the next of the endpoints,
-//! and of the members that the cluster had at the start.
+//! The connection of a continuously running `top`. After a failure it tries the next address among
+//! the given endpoints and the members that the cluster had when `top` started.
 
 use std::collections::VecDeque;
 use std::time::Duration;

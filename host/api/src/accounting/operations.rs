@@ -1,5 +1,5 @@
-//! Finds the keys that a request names, without decoding it or allocating. Values are only
-//! measured. A malformed request has the operations that precede its fault.
+//! Finds the keys that a request names, without decoding it or allocating. Of values, only the
+//! length is read. For a malformed request, it returns the operations before the malformed part.
 
 use std::fmt::{self, Display, Formatter};
 

@@ -1,5 +1,5 @@
-//! The warning about a slow request: etcd's message and fields, which log alerts search for, and
-//! then the caller and where the time went.
+//! The warning about a slow request. It has etcd's message and fields, because log alerts match on
+//! them, followed by the caller and a breakdown of the time.
 
 use std::time::Duration;
 

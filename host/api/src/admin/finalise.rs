@@ -1,8 +1,8 @@
 //! The checks before a state machine is finalised, which cannot be undone.
 //!
-//! Invariant: without `force`, a migration begins only after a member has completed a dry run of it on
-//! a state from after the request. Probation may last for days, and a restored state has the reports of
-//! another cluster.
+//! Invariant: without `force`, a schema migration begins only after a member has completed a dry run of it on a
+//! state that is at least as new as the finalise request. Earlier dry runs do not count: probation may have lasted
+//! for days, and a restored state holds the dry-run reports of another cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! What each module holds and does on this member, for `module list` and the metrics.
+//! Each module's stored data and activity on this member, for `module list` and the metrics.
 //!
-//! Measuring reads all private rows. It runs only on request, one at a time, and pauses so that it
-//! takes a twentieth of one thread at most. A request that would wait long gets the previous result.
+//! A measurement reads all private rows. It therefore runs only on request, one at a time, with pauses that limit
+//! it to 5 % of one thread. A request that would have to wait long gets the previous result.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

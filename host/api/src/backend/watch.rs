@@ -1,4 +1,4 @@
-//! The events of keys.
+//! The backend for watching keys, which the Watch, Lock and Election services use.
 
 use bytes::Bytes;
 use instar_apply::WatchEvent;

@@ -1,9 +1,9 @@
-//! One client's socket, with the users that it has served on any route: gRPC, the gateway, a WebSocket or the
-//! console.
+//! The state of one client connection: the users that it has served, and the tenant that it counts
+//! against. It covers every route: gRPC, the gateway, a WebSocket and the console.
 //!
 //! Invariants:
-//! - It counts, with all its calls, for the first tenant that it has served.
-//! - Once it is revoked, it stays so, and closes within `limits::CLOSE_GRACE`.
+//! - The connection and all its calls count against the first tenant that it has served.
+//! - A revoked connection stays revoked, and closes within `limits::CLOSE_GRACE`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -39,12 +39,12 @@ pub(super) enum Phase {
 
 #[derive(Default)]
 struct State {
-    /// Each with the auth revision at which it was looked up.
+    /// The users that the connection has served, each with the auth revision at which it was looked up.
     users: BTreeMap<Arc<str>, (u64, UserKind)>,
     calls: usize,
     charged: Option<Charged>,
     is_revoked: bool,
-    /// Whether it has created a watcher for no tenant, and for no user.
+    /// Whether the connection has created a watcher that counts against no tenant, and one that has no known user.
     has_uncounted_watcher: bool,
     has_anonymous_watcher: bool,
 }
@@ -87,7 +87,7 @@ impl ClientConnection {
         self.state.lock().calls
     }
 
-    /// Whether it may take one of the member's wide receive windows.
+    /// Whether the connection may take one of the member's large HTTP/2 receive windows.
     pub(crate) fn may_widen(&self, has_tenants: bool) -> bool {
         let mut state = self.state.lock();
         let is_known = state.users.values().any(|(_, kind)| !matches!(kind, UserKind::Unknown));
@@ -104,19 +104,20 @@ impl ClientConnection {
         state.has_anonymous_watcher |= matches!(user, UserKind::Unknown);
     }
 
-    /// A watcher from before authentication would see the keys of every tenant.
+    /// Closes the connection if it has created a watcher without a known user. A watcher that was
+    /// created while authentication was off would see the keys of every tenant.
     pub(super) fn end_anonymous_watchers(&self) {
         if self.state.lock().has_anonymous_watcher {
             self.advance(Phase::Closing);
         }
     }
 
-    /// Returns when it must accept no further call.
+    /// Returns once the connection must accept no further call.
     pub(crate) async fn closing(&self) {
         self.reached(Phase::Closing).await;
     }
 
-    /// Returns when its socket must be dropped, whatever is in flight.
+    /// Returns once the socket must be dropped, even if calls are still in flight.
     pub(crate) async fn closed(&self) {
         self.closing().await;
         // Either outcome ends the grace period.
@@ -136,7 +137,7 @@ impl ClientConnection {
         !self.state.lock().users.is_empty()
     }
 
-    /// Whether a user has lost the rights with which it may have opened streams.
+    /// Whether one of the connection's users has lost the permissions with which it may have opened streams.
     pub(super) fn is_revoked(&self) -> bool {
         self.state.lock().is_revoked
     }
@@ -155,10 +156,10 @@ impl ClientConnection {
         outdated.map(|(user, _)| user.clone()).collect()
     }
 
-    /// Records what a user has turned out to be.
+    /// Records the result of looking up a user, and revokes the connection if that invalidates its streams.
     ///
     /// # Errors
-    /// Its tenant has no room for the connection, which then closes.
+    /// The user's tenant is at its limit of connections or calls. The connection then closes.
     pub(super) fn set_user(
         &self,
         user: &Arc<str>,

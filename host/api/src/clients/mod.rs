@@ -1,13 +1,18 @@
-//! The member's client connections, and who each is charged to.
+//! Tracks this member's client connections, and the tenant whose limits each one counts against.
+//!
+//! A connection is *unidentified* until it has served a known user: one that exists and has a role.
+//! A connection is *revoked*, and then closed, when its streams may rest on permissions that a user
+//! has lost, for example because the user has left its tenant.
 //!
 //! ```text
 //! accepted ─> unidentified ─> a known user: its tenant's, or ordinary ─> the user leaves: revoked
 //! ```
 //!
 //! Invariants:
-//! - A cluster that has had no tenants closes no connection.
-//! - A stream gets an event only if its connection is not revoked in a state that has the event. A member that
-//!   lags may apply a tenant's deletion and its successor's writes in one batch.
+//! - In a cluster that has never had tenants, this module closes no connection.
+//! - Before a stream gets an event, its connection's users are checked against a state that
+//!   includes the event. A periodic check would not be enough: a lagging member may apply, in one
+//!   batch, the deletion of a tenant and the writes of a new tenant to the same keys.
 
 mod connection;
 mod unidentified;
@@ -43,7 +48,8 @@ struct Open {
 }
 
 impl Open {
-    /// They get half of what the others leave, so that a burst of reconnects can log in.
+    /// Connections without a known user may take half of the slots that the other connections leave free, and
+    /// always a fixed minimum, so that many clients that reconnect at once can still log in.
     fn limit_unidentified(&mut self, connections: usize) {
         let left = connections.saturating_sub(self.all.len() - self.unidentified.count);
         self.unidentified
@@ -112,7 +118,8 @@ impl Clients {
     /// Checks that a connection's streams may get the events up to `revision`.
     ///
     /// # Errors
-    /// It is revoked, or the state cannot be read. Clients then watch again, with their current rights.
+    /// The connection is revoked, or the state cannot be read. Clients then watch again, with their
+    /// current permissions.
     pub(crate) fn check_events(
         &self,
         backend: &impl IdentityBackend,
@@ -199,7 +206,7 @@ impl Clients {
         let auth_revision = self.auth_revision.load(Ordering::Relaxed);
         for user in connection.users_before(auth_revision) {
             match self.identify(backend, connection, &user, auth_revision) {
-                // The user has joined a full tenant, which has revoked the connection.
+                // The user has joined a tenant that is at its limits, so `set_user` has revoked the connection.
                 Ok(_) | Err(RequestError::TooManyRequests) => {}
                 Err(error) => return Err(error),
             }

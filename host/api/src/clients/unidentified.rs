@@ -1,7 +1,7 @@
 //! The connections that have no known user yet, by their IP address.
 //!
-//! An excess loses its oldest connections, and a new one is not refused. A client that logs in promptly
-//! therefore gets in, even from the address of one that leaks connections.
+//! If there are too many, the oldest are closed; a new connection is never refused. A client that logs in promptly
+//! therefore succeeds, even if another client at the same address leaks connections.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -34,8 +34,8 @@ impl Unidentified {
         }
     }
 
-    /// Closes connections until all together are within `limit`: first those that have had time to log in,
-    /// and of those the oldest of the address with the most.
+    /// Closes connections until at most `limit` remain. Connections that have had time to log in go
+    /// first. Among those, the address with the most connections loses its oldest.
     pub(super) fn limit_all(&mut self, limit: usize) {
         while self.count > limit {
             let oldest =

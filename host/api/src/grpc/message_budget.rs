@@ -1,7 +1,7 @@
-//! The memory for request messages that exceed a call's window.
+//! The memory budget for request messages that are larger than a call's flow-control window.
 //!
-//! Invariant: while the shared budget is used up, each client still gets one message at a time from a
-//! reserve. A client whose messages are slow to arrive, or wait for a lock, thus blocks nobody else.
+//! Invariant: while the shared budget is used up, each client can still receive memory for one message at a time,
+//! from a reserve. A client whose messages arrive slowly, or wait for a lock, therefore blocks no other client.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

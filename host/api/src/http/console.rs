@@ -1,8 +1,8 @@
 //! Connects the web console (`instar-console`) to this member's gRPC server.
 //!
-//! The console's loopback connection carries the name in the client's certificate, so that a call
-//! acts as it would over gRPC. The gateway's does not, as in etcd. The console can afford that,
-//! because it rejects requests from other sites.
+//! The console's loopback connection passes on the name in the client's certificate, so a call has
+//! the same identity as over gRPC. The gateway's connection does not, as in etcd. Passing it on is
+//! safe for the console, because the console rejects requests from other sites.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

@@ -1,7 +1,7 @@
-//! Other spellings of the paths of etcd's endpoints, which Go's HTTP router accepts.
+//! Accepts the variants of etcd's HTTP paths that Go's router accepts: percent-encoded, or with `//`, `.` or `..`.
 //!
-//! Invariant: both the path and its usual spelling belong to etcd's part of the routes. So no
-//! spelling leads to or from the console or a module, and no redirect leaves the server.
+//! Invariant: a path is normalised only if both the original and the result are routes with etcd's guard. A variant
+//! can therefore not bypass the checks of the console or of a module, and no redirect leaves the server.
 
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Uri};

@@ -1,12 +1,12 @@
-//! Closes an HTTP/2 connection at shutdown, neither too early nor too late.
+//! Closes an HTTP/2 connection at shutdown, without losing responses and without waiting for idle clients.
 //!
-//! - A socket that is closed while the client still sends, be it only a window update, is reset,
-//!   and the kernel discards the responses that it has not delivered. So after its last write, the
+//! - If a socket is closed while the client still sends, even just a window update, the kernel
+//!   resets it and discards the responses that it has not delivered. So after its last write, the
 //!   connection reads until the client closes its side.
 //! - A client that ignores GOAWAY must not delay the shutdown. So the connection fails once it has
 //!   had no call and no traffic for `limits::STOP_IDLE`.
-//! - A client that is still receiving a response, from a proxy's buffer for example, may send nothing
-//!   for longer. So the connection is not idle until a slow client can have read what was written.
+//! - A client that is still receiving a response, from a proxy's buffer for example, may be silent for longer than
+//!   that. So the connection counts as idle only after a slow client has had time to read what was written.
 //!
 //! Before `Shutdown::begin`, the wrapper changes nothing.
 

@@ -1,7 +1,7 @@
-//! Holds a write's slot while the write is in the log.
+//! Holds a write's scheduler slot while the write is in the log, even if its client stops waiting.
 //!
-//! A client that stops waiting does not take its write out of the log. If that freed the slot of a costly
-//! write, a queue of requests that are all about to expire would be proposed at once.
+//! Cancelling a call does not remove its write from the log. If it freed the slot of a costly write, then queued
+//! requests that time out one after another would all be proposed at once, and overload the apply thread.
 
 use std::sync::Arc;
 

@@ -1,10 +1,11 @@
-//! Selects the calls that a member refuses while it does not serve and the other members do.
+//! Selects the calls to refuse while this member cannot serve but the other members can.
 //!
-//! An error would reach the application, because etcd's clients retry no write after one. A refused
-//! stream does not: gRPC retries it once, on another connection. `connection` delays the client's next
-//! connection to this member, so that the retry goes elsewhere.
+//! Such a call is refused at the HTTP/2 level instead of failing with a gRPC error. An error would
+//! reach the application, because etcd's clients do not retry a write after one. gRPC itself
+//! retries a refused stream once, on another connection. `connection` delays the client's next
+//! connection to this member, so that the retry goes to another member.
 //!
-//! Invariant: only calls are refused that this member could not serve anyway.
+//! Invariant: a call is refused only if this member could not have served it anyway.
 
 use std::sync::Arc;
 

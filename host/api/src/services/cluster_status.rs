@@ -1,5 +1,5 @@
-//! The `instar.v1.Cluster` service: what Maintenance offers only on one particular member, served
-//! by any member.
+//! The `instar.v1.Cluster` service. Any member serves it, whereas the corresponding Maintenance
+//! calls must be sent to one particular member.
 //!
 //! Status asks the peers directly and in parallel, so it needs neither a leader nor a quorum. A
 //! peer that does not respond is part of the result, and is not logged.

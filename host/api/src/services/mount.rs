@@ -1,7 +1,8 @@
-//! Puts and gets under a module's mount.
+//! Puts and gets under a module's *mount*: a key prefix under which a put calls one of the module's procedures.
 //!
-//! Applying a put decides whether it is a call, so one that a lagging member does not recognise is
-//! never stored. The API recognises a call only to let it wait. A get of one key is a query:
+//! Whether a put is a call is decided when its entry is applied, so it is never stored as a key,
+//! even if it arrives at a lagging member that does not know the mount yet. The API recognises a
+//! call only so that it can repeat one that must wait (`waiting`). A get of one key is a query:
 //!
 //! ```text
 //! MOUNT PROCEDURE [?arg=ARGUMENT]              the first page

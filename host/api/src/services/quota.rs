@@ -2,8 +2,8 @@
 //! raises the NOSPACE alarm. Until the alarm is disarmed, every member rejects requests that grow
 //! the database.
 //!
-//! A replica only rejects the request. Its quota may be smaller than that of the voters, and it must
-//! not stop them.
+//! A replica rejects the request but raises no alarm: its quota may be smaller than the voters',
+//! and the alarm would stop writes in the whole cluster.
 //!
 //! etcd compares the quota with its file's size. Instar compares it with the keys and values of the
 //! rows, which etcd's file holds too, so whatever fits in etcd fits here.

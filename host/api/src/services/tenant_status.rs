@@ -1,5 +1,6 @@
-//! Adds to a list of tenants what the state machine does not know: what each has open and was refused on the
-//! members, what it has stored in modules, and which of its roles reach another tenant.
+//! Completes a list of tenants with data that the state machine does not return: each tenant's
+//! connections, watchers and refused requests on each member, its data in modules, and which of its
+//! roles give access to another tenant's keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,13 +4,13 @@
 //! attempt -> queue of equal calls -> subscribe -> attempt -> sleep until a change -> attempt -> …
 //! ```
 //!
-//! - Of equal calls only the first is woken, because the others would get the same answer. When it
-//!   ends, the next takes its place.
-//! - Calls that wait for the same prefixes make their attempts one at a time, so each sees what the
-//!   previous one has taken.
-//! - An attempt is first a dry run on this member's state, and is proposed only if that would not
-//!   wait. A dry run checks no permission, so it is used only for a call that the log has already
-//!   let the same user make.
+//! - Among identical calls only the first is woken, because the others would get the same result.
+//!   When it ends, the next takes its place.
+//! - Calls that wait for the same prefixes make their attempts one at a time, so each sees the
+//!   writes of the previous one.
+//! - An attempt is first a dry run on this member's state, and is proposed only if the dry run does
+//!   not wait. A dry run checks no permission, so it is used only after the same user's call has
+//!   passed the permission check in a log entry.
 //! - A timeout never cancels an attempt, whose outcome would then be unknown.
 
 use std::future::pending;

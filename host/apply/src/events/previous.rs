@@ -1,7 +1,7 @@
 //! Reads the value that a key had before an event.
 //!
-//! It uses the tables that every state machine keeps (`wit/README.md`), because a query would cost as much
-//! as the write. Rows in another form have no previous value.
+//! It reads the tables that every state machine must keep (`wit/README.md`) directly, because a query to the state
+//! machine would cost as much as the write. If the rows are in another format, the event has no previous value.
 
 use std::ops::ControlFlow;
 

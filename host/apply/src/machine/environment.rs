@@ -2,8 +2,8 @@
 //!
 //! - Only a `Settle` entry changes it. That entry is applied in the old environment, and all later
 //!   ones in the new one.
-//! - A member that lacks the environment, or has another CPU architecture where that decides
-//!   results, stalls at that entry. It never guesses.
+//! - A member stalls at that entry if its binary lacks the new environment, or if its CPU architecture differs from
+//!   the cluster's in an environment where that affects results. It never guesses a result.
 //! - Every supported binary accepts and rejects a `Settle` alike, from the log alone. Checks that
 //!   need more, such as whether members respond, are made before it is proposed (`upgrade`).
 

@@ -1,12 +1,14 @@
-//! Runs entries on a machine that is not trusted yet, and decides whether a fault is its own.
+//! Runs entries on a state machine that is not finalised yet, and decides whether a fault is caused
+//! by that machine: that is, whether the previous machine can apply the same entry.
 //!
-//! The cluster does this on probation (`auto_rollback`), and a dry run before it.
+//! The cluster uses this during probation (`auto_rollback`), and a dry run uses it before the activation.
 //!
 //! - The decision depends only on the entry, the state and fuel, never on a clock or on batch
 //!   boundaries. Each entry therefore gets its own instance, which costs about 20 microseconds.
 //! - The machine gets little fuel, so that an endless loop cannot block applying for long. It gets
 //!   more only for entries that are expensive for the previous machine too.
-//! - A row that a restore would refuse outlives a rollback, so writing one is a fault.
+//! - Writing an invalid row (one that a restore would refuse) is a fault, because a rollback would
+//!   not remove the row.
 
 use std::slice;
 

@@ -1,8 +1,8 @@
-//! Finds and corrects what a faulty machine has left in the state: rows that a restore would refuse,
-//! and derived rows that do not follow from the durable ones.
+//! Finds and corrects the damage that a faulty state machine has left in the state: invalid rows,
+//! which a restore would refuse, and derived rows that do not match the durable ones.
 //!
-//! One member looks for them, outside the log. The `Repair` entry only names rows: each member decides
-//! from its state what becomes of them, so a late or repeated entry does no harm.
+//! One member searches for such rows, outside the log. The `Repair` entry only names them: each member decides from
+//! its own state how to correct each row, so a late or repeated entry does no harm.
 //!
 //! The leader checks the derived tables after each rollback (`instar_node::rollback_check`). Durable rows
 //! change only when an operator runs `machine repair`.

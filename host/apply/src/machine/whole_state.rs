@@ -1,6 +1,7 @@
 //! Runs a machine's `rebuild` and `check` over a whole state, without changing that state.
 //!
-//! Invariant: each ends. A machine that asks for more steps than its rows can need has failed.
+//! Invariant: both always terminate. A machine that asks for more steps than the number of rows can
+//! justify has failed.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

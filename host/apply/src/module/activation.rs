@@ -61,7 +61,8 @@ fn take_failure(overlay: &mut Overlay, module: &str) -> Result<Option<Bytes>, St
     Ok(Some(step.cursor))
 }
 
-/// If this rejects, so must the command. `has_hook` is set for a version with an activation hook.
+/// Completes an activation. If this returns a rejection, the whole command must be rejected.
+/// `has_hook` is set for a version with an activation hook.
 pub(crate) fn complete(
     context: MachineContext<'_>,
     overlay: &mut Overlay,

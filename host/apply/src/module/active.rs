@@ -42,7 +42,7 @@ const TRANSACTIONS_QUERY: &str = "instar.transactions";
 #[derive(Default)]
 pub struct ActiveModules {
     modules: Vec<ActiveModule>,
-    /// Those of disabled modules too.
+    /// The mounts of all modules, including disabled ones.
     mounts: Mounts,
     former_mounts: FormerMounts,
     /// The state's environment. `None` if they were not loaded from a state.
@@ -67,7 +67,7 @@ pub(super) enum Work {
     Request(Bytes, Effects),
     /// A put or a transaction with a put under a mount.
     Mounted(Bytes),
-    /// One with a put under a former mount.
+    /// A request with a put under a former mount.
     Unmounted(Rejection),
     Call(pb::CallModule),
     Timer(pb::FireTimer),
@@ -364,8 +364,8 @@ fn compile_missing(
     results.try_for_each(|result| result.map_err(|_| cannot("a thread panicked".to_owned()))?)
 }
 
-/// Runs `init` for all enabled modules after a change of the environment. If one rejects, so must
-/// the command.
+/// Runs `init` for all enabled modules after the environment has changed. If a module rejects, the
+/// command that changed the environment must be rejected too.
 pub(crate) fn try_init_enabled(
     overlay: &Overlay,
     registry: &Arc<ComponentRegistry>,

@@ -1,6 +1,6 @@
-//! Asks the modules' `admit` hooks about a request, in the order of their names.
+//! Asks the modules' `admit` hooks whether to allow a request, in the order of the modules' names.
 //!
-//! The state that they read must be the one before the request.
+//! The hooks must read the state as it was before the request.
 
 use bytes::Bytes;
 use instar_runtime::{Hook, LocalFailure, Operation, Rejection};
@@ -20,8 +20,8 @@ fn admitting<'a>(
     modules.iter().filter(move |it| it.serves().admit && Some(it.name()) != author)
 }
 
-/// For a request whose parts have different authors, and whose permissions have been checked. Each
-/// module is asked once, about all that others write, so that it can limit their sum.
+/// Runs `admit` for a request that combines writes by the client and by modules, after its permission check. Each
+/// module is asked once, about all parts except its own, so that it can enforce a limit on their total.
 pub(super) fn parts(
     entry: &mut EntryContext<'_, '_>,
     parts: &[(Option<&str>, Bytes)],
@@ -45,7 +45,7 @@ pub(super) fn parts(
     Ok(())
 }
 
-/// Otherwise a client could hide its writes from the modules.
+/// Rejects a request that the host cannot decode. Otherwise a client could hide its writes from the modules.
 pub(super) fn not_inspectable() -> Stop {
     let message = "modules cannot inspect this request: it has a malformed field, or nests \
                    transactions too deeply";

@@ -1,5 +1,5 @@
-//! Decides whether a call or a timer may write its rows while an alarm is active, the disks are full,
-//! or its tenant is.
+//! Decides whether a call or a timer may write its private rows while an alarm is active, the disks
+//! are full, or the caller's tenant is at its storage limit.
 //!
 //! Private rows use space like keys. Writes that add data are therefore rejected if the machine would
 //! reject a put, and others if it would reject a delete. Reactions are exempt, because they may follow
@@ -43,7 +43,7 @@ pub(super) fn check(
     if entry.disks_are_full {
         let puts_keys = written.keys.values().any(Option::is_some);
         if puts_keys || !written.granted.is_empty() || grows(entry, module, written, freed_bytes)? {
-            // As the machine rejects it under NOSPACE, so that a timer stays due.
+            // The same rejection as the machine's under NOSPACE, so that a timer stays due.
             let rejection = Rejection { code: RESOURCE_EXHAUSTED, message: NO_SPACE.to_owned() };
             return Err(Stop::RejectedByMachine(rejection));
         }

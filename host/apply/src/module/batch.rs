@@ -1,4 +1,4 @@
-//! Executes a batch of entries that begins with one that involves modules.
+//! Executes a batch of entries whose first entry involves modules.
 //!
 //! The entries run one after another on one overlay, and are committed together. Where the batch
 //! ends does not affect any result.

@@ -1,4 +1,4 @@
-//! Measures what a module holds, outside the log: its rows, timers, request IDs and gauges.
+//! Measures a module's private rows, timers, request IDs and gauges. It runs on one member, outside the log.
 //!
 //! The rows are read in bounded steps, each on the latest view, so the sums are not those of one
 //! moment.
@@ -91,7 +91,7 @@ fn gauges(
     time_ms: u64,
 ) -> Result<(Vec<ModuleGauge>, String), QueryError> {
     let module = match query::load(view, registry, module) {
-        // The instances of version 1 are few, and it has no queries.
+        // A version 1 module has no queries, and would take one of the few instances that applying needs.
         Ok(module) if !module.is_version_1() => module,
         Ok(_) | Err(QueryError::Rejected(_)) => return Ok(Default::default()),
         Err(failure) => return Err(failure),

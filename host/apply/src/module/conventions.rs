@@ -1,7 +1,7 @@
 //! The queries with which the host asks a module about itself. `wit/README.md` has their formats.
 //!
-//! A response is a JSON object whose field has the query's name, so that no module gives one by
-//! accident.
+//! A response is a JSON object with a field named after the query, so that a module that does not
+//! know the query cannot return a valid response by accident.
 
 use bytes::Bytes;
 use instar_runtime::{
@@ -43,7 +43,7 @@ pub(super) fn ask<T: DeserializeOwned + Default>(
     })
 }
 
-/// For a query whose response must be the same on every member, whenever it is asked.
+/// A reader without any state, for a query whose response must be the same on every member at any time.
 pub(super) struct NoState;
 
 fn unreadable() -> QueryError {

@@ -121,7 +121,7 @@ struct Usage<'a> {
 enum End {
     Succeeded,
     Failed(Fault),
-    /// It ran out of fuel that others had used, which says nothing about this module.
+    /// The module ran out of fuel because earlier runs had used the budget, so this is not counted as its failure.
     Starved,
 }
 
@@ -139,7 +139,7 @@ pub(super) struct EntryContext<'a, 'b> {
     pub start: Checkpoint,
     /// Whether the leader has found no disk space for new data.
     pub disks_are_full: bool,
-    /// The leader's stamp.
+    /// The wall-clock time that the leader put in the entry.
     wall_time_ms: u64,
     /// The wall-clock time, if a module asked for it.
     told_wall_time_ms: Option<u64>,

@@ -1,5 +1,5 @@
-//! The prefixes that were mounts a short while ago. A put under one is rejected, because its client
-//! means to call a module, and would take the stored key for success.
+//! The prefixes that recently stopped being mounts. A put under such a prefix is rejected: its
+//! client means to call a module, and would mistake a successful put for a successful call.
 
 use instar_runtime::Rejection;
 use instar_storage::host_table::HOST_TABLE;
@@ -54,8 +54,8 @@ pub(super) fn rejection<'a>(
     Some(reject(FAILED_PRECONDITION, message))
 }
 
-/// Records the mounts that a command has ended. `unmounted` is the module whose mount it was asked to
-/// remove: if that had none, its former mounts are freed.
+/// Records the mounts that a command has removed. `unmounted` is the module whose mount the command was asked to
+/// remove. If that module had no mount, its former mounts are forgotten, which allows puts there again.
 pub(crate) fn record(
     before: &impl Tables,
     overlay: &mut Overlay,

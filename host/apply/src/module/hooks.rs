@@ -36,7 +36,7 @@ pub(super) fn apply_request(
     let before = entry.draft.checkpoint()?;
     let revision = entry.revision();
     let mut body = entry.run_machine(request.clone())?;
-    // Only the machine knows which keys a revocation deletes, and whether the client may.
+    // Only the machine knows which keys a revocation deletes, and whether the client is permitted to revoke.
     if let Effects::OfLeases { is_expiry: false } = effects {
         let keys = admit::revoked_keys(entry, author)?;
         if !keys.is_empty() {

@@ -1,7 +1,8 @@
-//! The rule for the leases that a module uses: it may use those that its caller could.
+//! Restricts the leases that a module may use to those that its caller may use.
 //!
-//! The state machine decides that, as for a keep-alive. It is also told which keys modules attach, and for
-//! whom, so that those keys do not take the lease from its holder (`guest-kv/src/mvcc/holders.rs`).
+//! The state machine checks that permission, as it does for a keep-alive. It is also told which
+//! keys a module attaches, and for which user, so that those keys do not cost the lease's holder
+//! the permission to use it (`guest-kv/src/mvcc/holders.rs`).
 //!
 //! A timer and the end of a lease have no caller, so a module may use any lease then.
 
@@ -24,8 +25,8 @@ use crate::command::PERMISSION_DENIED;
 #[derive(Clone, Copy)]
 pub(super) enum Writer<'a> {
     CallOrTimer,
-    /// It may also use the leases that have one of its keys already, unless they are another tenant's.
-    /// Otherwise one worker's write could not move shards to the other workers.
+    /// A reaction may also use a lease to which one of the module's keys is already attached, unless the lease is
+    /// another tenant's. Otherwise a module could not react to one worker's write by assigning shards to others.
     Reaction(&'a ActiveModule),
 }
 
@@ -68,7 +69,7 @@ pub(super) fn attach(
     let mut reader = entry.reader(ReadMode::Before(None))?;
     let mut by_lease = BTreeMap::<i64, Vec<Bytes>>::new();
     for (key, id) in leased {
-        // A client, too, needs no permission for a lease that a key keeps.
+        // A key that keeps its lease needs no permission check, as in a client's put.
         if reader.lease_of(key)? != id {
             by_lease.entry(id).or_default().push(key.clone());
         }

@@ -1,7 +1,8 @@
-//! Keeps the reactions that a module has missed in its slot, until an operator acknowledges them.
+//! Records in a module's slot the revisions that were applied without its reaction, for example
+//! because `react` failed. The record stays until an operator acknowledges it.
 //!
-//! A later success, an activation and a rollback all leave them, because none of those writes the keys
-//! that are missing.
+//! A later successful reaction, an activation or a rollback does not clear the record, because none
+//! of them writes the keys that the missed reactions would have written.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,9 @@
 //! Modules: their life cycle, their part in applying entries, and their queries.
 //!
+//! A module's *slot* is its row in the host table, with its version, settings, failure count and *grants*: the key
+//! prefixes that it may access. A *mount* is a prefix under which puts and gets call the module. The *machine* is
+//! the state machine. In the diagram, `a > b` means that `a` may use `b`, but not the reverse.
+//!
 //! ```text
 //! batch > mounted > procedures > alarms, hooks > admit, react > changes, leases > entry > draft
 //! preview > batch, contents, live_query, rows, validation > activation, query, waiters

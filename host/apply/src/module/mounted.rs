@@ -135,8 +135,9 @@ fn branch(txn: &pb::TxnRequest, succeeded: bool) -> impl Iterator<Item = &Op> {
     ops.iter().filter_map(|op| op.request.as_ref())
 }
 
-/// A call needs the permissions of a put of its key without the request ID. A delete needs the same,
-/// and is allowed under NOSPACE, as a call that frees space must be.
+/// Replaces a call with an operation for the permission check. A call needs the permission to put
+/// its key, without the request ID. A delete needs the same permission but is allowed under
+/// NOSPACE, as a call that frees space must be.
 fn with_same_permissions(op: &Op, mounts: &Mounts) -> Op {
     let Some((mount, put)) = as_call(op, mounts) else { return op.clone() };
     let mut marks = put.key[mount.prefix.len()..].windows(ID_MARK.len());

@@ -1,5 +1,5 @@
-//! Runs the modules' `react` on changes that have not been made, to find the keys that they derive.
-//! `instarctl undo` leaves those keys to them.
+//! Runs the modules' `react` hooks on hypothetical changes, to find the keys that modules derive
+//! from them. `instarctl undo` does not restore those keys, because the modules will write them.
 //!
 //! Like a query, it reads a view and changes nothing. A caller learns only the names of keys that it may read.
 
@@ -88,7 +88,7 @@ impl Preview<'_> {
 
     fn of(&self, module: &ActiveModule, changes: &[&Change]) -> Result<Module, QueryError> {
         let mut found = Module { name: module.name().to_owned(), ..Module::default() };
-        // The instances of version 1 are few, and applying needs one.
+        // Skip version 1 modules: they have few instances, and the apply thread needs one.
         if !module.serves().react || module.is_version_1() {
             found.is_incomplete = module.serves().react;
             return Ok(found);

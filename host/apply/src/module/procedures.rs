@@ -108,7 +108,7 @@ pub(super) fn fire_timer(entry: &mut EntryContext<'_, '_>, name: &str) -> Result
         tenant_rows::release_timer(entry.draft.overlay()?, name, &timer)?;
     }
     let fired = entry.draft.checkpoint()?;
-    // Only this text may be stored: those of faults can change between releases.
+    // Only the module's own text may be stored in the state: the texts of faults can change between releases.
     let mut own_reason = String::new();
     let applied = match entry.run(module, Hook::Timer { name: &timer, payload: &payload }) {
         Ok(finished) => match finished.reply {

@@ -115,7 +115,8 @@ pub(super) fn run(
     Ok(Page { response, has_read_clock })
 }
 
-/// An unrestricted query reads as the host, and would show a tenant the keys of its predecessor.
+/// Rejects a read at a revision from before the caller's tenant was created. An unrestricted query reads with the
+/// host's permissions, and would otherwise reveal the keys of an earlier tenant with the same prefix.
 fn check_history(
     reader: &MachineReader<View>,
     caller: &kv::Identity,
@@ -143,7 +144,7 @@ pub fn would_wait(
     time_ms: u64,
 ) -> Result<Option<Wait>, QueryError> {
     let (module, target) = match (load(view, registry, name), Target::parse(procedure.as_bytes())) {
-        // The instances of version 1 are few, and applying needs one.
+        // Skip version 1 modules: they have few instances, and the apply thread needs one.
         (Ok(module), Ok(target)) if !module.is_version_1() => (module, target),
         (Err(failure @ QueryError::Failed(_)), _) => return Err(failure),
         _ => return Ok(None),

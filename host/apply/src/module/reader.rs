@@ -1,4 +1,4 @@
-//! Answers a module's questions by querying the KV machine.
+//! Serves a module's reads by querying the KV state machine.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
@@ -384,8 +384,8 @@ impl<T: Tables + Send + Sync + 'static> StateReader for MachineReader<T> {
         Ok(self.wall_time_ms.max(wall_clock_ms(&*self.tables)?))
     }
 
-    /// Rows may hold anything that the module derived from its keys, so a caller needs permission
-    /// to read them all.
+    /// Checks that the caller may read the module's private rows. They may hold anything that the
+    /// module derived from its keys, so the caller needs permission to read all of those keys.
     fn check_rows(&mut self) -> Result<(), QueryError> {
         let ReadMode::Query { is_historical, restriction } = &self.mode else { return Ok(()) };
         if *is_historical {

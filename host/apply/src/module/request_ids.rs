@@ -1,10 +1,11 @@
 //! Remembers the results of calls that have a request ID, so that a repeat is not applied again.
 //!
-//! A module has three kinds of row for this: the records, their order by time, and their total sizes,
-//! for the module and for each user. Later calls delete the records that are old enough, and where
-//! request IDs expire, so does a timer.
+//! Each module has three kinds of row for this: the records, an index of them by time, and their
+//! total sizes, for the module and for each user. Later calls delete old records. In environments
+//! in which request IDs expire, a timer deletes them too.
 //!
-//! Invariant: no record is deleted before `MODULE_REQUEST_ID_MS`. A full table rejects new IDs.
+//! Invariant: a record is kept for at least `MODULE_REQUEST_ID_MS`. A full table rejects new IDs
+//! instead of evicting.
 
 use std::ops::ControlFlow;
 
@@ -31,14 +32,14 @@ use crate::limits::{
 
 /// The module's timer with which the host deletes expired records. The module never sees it.
 pub(super) const TIMER: &[u8] = b"instar.request-ids";
-/// How long an expired record may remain. Without it, each would cost a log entry.
+/// How long an expired record may remain. The delay lets one log entry delete many records.
 const TIMER_DELAY_MS: u64 = 10_000;
 /// What a record counts for besides its result: about the size of its two rows.
 const OVERHEAD_BYTES: u64 = 128;
 /// The old records that one call deletes. With more than one, the table shrinks after a burst.
 const DELETED_AT_ONCE: usize = 4;
 
-/// Identifies a list of byte strings. A client cannot find two lists with the same one.
+/// A collision-resistant hash of a list of byte strings.
 pub type Fingerprint = [u8; 16];
 
 pub fn fingerprint(parts: &[&[u8]]) -> Fingerprint {
@@ -54,11 +55,11 @@ pub fn fingerprint(parts: &[&[u8]]) -> Fingerprint {
 /// A call that has a request ID.
 pub(crate) struct Request<'a> {
     table: Table<'a>,
-    /// Of the user and the ID, so that no user gets another's results.
+    /// The fingerprint of the user and the ID, so that no user gets another's results.
     id: Fingerprint,
-    /// Of the procedure and its argument.
+    /// The fingerprint of the procedure and its argument.
     content: Fingerprint,
-    /// Of the user. `None` in an environment in which request IDs do not expire.
+    /// The fingerprint of the user. `None` in an environment in which request IDs do not expire.
     user: Option<Fingerprint>,
 }
 
@@ -130,8 +131,8 @@ impl<'a> Request<'a> {
         Ok(())
     }
 
-    /// Other users' results count half. One user can therefore have the whole limit, and each
-    /// leaves room for the next.
+    /// Whether this user may store no more results. Other users' results count at half their size,
+    /// so a single user can use the whole limit, and still leaves room for the next user.
     fn is_full(&self, tables: &impl Tables, all: u64) -> Result<bool, StorageError> {
         let own = self.user.map_or(Ok(all), |user| self.table.size(tables, &user))?;
         Ok(own + all.saturating_sub(own) / 2 >= MODULE_REQUEST_TABLE_BYTES)
@@ -227,7 +228,7 @@ impl Table<'_> {
         Ok(Some(Listed { time_ms: u64::from_be_bytes(*time_ms), id: id.to_vec(), size, key }))
     }
 
-    /// The records of an earlier environment have no time. They expire with the last of them.
+    /// Records that were written in an earlier environment have no timestamp. They all expire when the newest does.
     fn has_expired(
         self,
         tables: &impl Tables,

@@ -78,7 +78,8 @@ pub(super) fn record(
     Ok(())
 }
 
-/// The host cannot tell which deleted row a new one replaces, so each tenant gets about as much as it lost.
+/// Chooses the tenant for a new row that may replace a deleted one. The host cannot tell which row was moved, so
+/// each tenant is charged about as many bytes of new rows as it had in the deleted rows.
 fn owner_of_moved(deleted_bytes: &mut BTreeMap<String, u64>, bytes: u64) -> Option<String> {
     let (owner, left) = deleted_bytes.iter_mut().max_by_key(|(_, left)| **left)?;
     *left = left.saturating_sub(bytes);

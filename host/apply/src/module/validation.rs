@@ -24,7 +24,7 @@ pub(super) const PREFIXES_QUERY: &str = "instar.prefixes";
 /// The query in which a module lists its procedures and says whether it has an activation hook.
 const DESCRIBE_QUERY: &str = "instar.describe";
 
-/// What the activation of a module that has passed the checks must know.
+/// The results of the checks that the module's activation needs.
 #[derive(Debug, Default, Deserialize)]
 pub struct Checked {
     #[serde(default, rename = "on_activate")]
@@ -52,8 +52,8 @@ pub enum NewSettings {
     Restored(Option<ModuleSettings>),
 }
 
-/// Runs `init` on the changed settings, so that one that fails or never ends does not block every
-/// member, and checks the configuration against the grants. Blocks while the module runs.
+/// Runs `init` on the new settings before they are proposed, so that an `init` that fails or never ends does not
+/// block every member. Also checks the configuration against the grants. Blocks while the module runs.
 ///
 /// # Errors
 /// [`QueryError::Rejected`] if the settings are invalid or the module rejects them.

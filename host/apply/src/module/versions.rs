@@ -1,7 +1,8 @@
-//! What the state remembers of a module's versions: how the previous one ran, and which uploads the operator
-//! has passed over.
+//! Records a module's versions in the state: the grants, failure policy and settings of the previous version, for a
+//! rollback, and which uploads the operator has skipped by activating another one.
 //!
-//! Invariant: only a new upload or a digest changes a module's version, apart from one rollback per version.
+//! Invariant: an activation changes a module's version only if there is a new upload, or if it
+//! names a digest. A rollback changes the version too, but cannot be repeated to go further back.
 
 use instar_runtime::Rejection;
 use instar_storage::{Overlay, StorageError};
@@ -42,7 +43,7 @@ pub(super) fn rolled_back(
     Ok(pb::ModuleSlot { prefixes: grants, failure_policy, settings, rollback: None, ..slot })
 }
 
-/// Marks the module's other uploads, so that an activation without a digest keeps its version.
+/// Marks the module's other uploads as skipped, so that a later activation without a digest does not choose them.
 pub(super) fn pass_over_others(
     overlay: &mut Overlay,
     slot: &pb::ModuleSlot,

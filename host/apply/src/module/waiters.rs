@@ -1,6 +1,6 @@
-//! The calls that wait and the live queries on this member: wakes them when what they depend on changes,
-//! and keeps the calls in order. `api/src/services/waiting.rs` decides what a woken call does, and
-//! `api/src/services/live/` what a woken query does.
+//! Wakes this member's waiting calls and live queries when the data that they depend on changes,
+//! and keeps the calls in order of arrival. `api/src/services/waiting.rs` decides what a woken call
+//! does, and `api/src/services/live/` what a woken query does.
 //!
 //! - A call subscribes before it reads the state, and the apply thread notifies after it has
 //!   published the state, so no change is missed.
@@ -46,7 +46,7 @@ struct State {
     waiting: BTreeMap<String, u64>,
     /// Each queue with the number of its members.
     queues: BTreeMap<Fingerprint, (Arc<Queue<()>>, usize)>,
-    /// The calls that the log has told to wait.
+    /// The calls that have been applied through the log, with the result that they must wait.
     known: BTreeSet<Fingerprint>,
 }
 
@@ -119,7 +119,7 @@ impl Waiters {
         place
     }
 
-    /// Remembers that applying this call has told it to wait.
+    /// Remembers that this call was applied, with the result that it must wait.
     pub fn note(&self, call: Fingerprint) {
         let mut state = self.0.lock();
         if state.known.len() >= MODULE_WAITING_KINDS {

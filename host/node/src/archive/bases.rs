@@ -1,5 +1,5 @@
-//! Checks that the current chain restores its end. The leader uploads a base if it does not, or when
-//! the next is due, and deletes expired objects. Any member uploads one on request.
+//! Uploads base snapshots. The leader uploads one when the next is due, or when the latest point of the current
+//! chain cannot be restored, and it deletes expired objects. Any member uploads a base on request.
 
 use std::io::{self, Write};
 use std::sync::Arc;

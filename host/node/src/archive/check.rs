@@ -1,4 +1,5 @@
-//! Finds out from the names in the archive whether a chain restores its end.
+//! Checks, from the objects' names alone, that a chain's latest point can be restored: that the
+//! chain has a base snapshot, and every log segment after it.
 
 use instar_archive::{ArchivedLog, Catalog, Kind, Object, Point, Target};
 

@@ -1,11 +1,12 @@
-//! Uploads a member's committed log (`segments`) and base snapshots (`bases`), on a thread each.
+//! Uploads a member's committed log (`segments`) and base snapshots (`bases`), on a thread each. A *chain* is a
+//! directory of the archive that holds one gapless part of a Raft log, with its base snapshots.
 //!
-//! Members coordinate only through the names in the archive. The leader uploads. The others look up
-//! how far the archive reaches, and upload the log themselves if it falls behind.
+//! Members coordinate only through the names of the archive's objects. The leader uploads. The other members check
+//! how far the archived log reaches, and upload the log themselves if the archive falls behind.
 //!
 //! Invariants:
-//! - Nothing here can delay a write. It only reads the log and views, and holds no view while it
-//!   waits for the store. The log that it keeps is bounded (`instar_raft::retention`).
+//! - Nothing here can delay a write. This module only reads the log and views, and holds no view while it waits for
+//!   the store. It can hold back only a bounded part of the log from purging (`instar_raft::retention`).
 //! - A member adds to a chain only after it has found the chain's last entry in its own log.
 //! - A point counts as restorable only after a listing has shown a base and the log after it (`check`).
 //! - The key that signs tokens is never uploaded.

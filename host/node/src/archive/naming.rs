@@ -1,4 +1,5 @@
-//! What the names of objects say about a cluster: its directory, its history and its recipients.
+//! The parts of an object's name that describe the cluster: its directory, its history ID, and the
+//! recipients (public keys) for which the object is encrypted.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! How far the archive reaches and restores, as this member knows it: for the uploads, the metrics
+//! The last archived entry and the last restorable point, as this member knows them: for the uploads, the metrics
 //! and `doctor`. It also passes the requests of `archive base` to the thread that serves them.
 
 use std::collections::VecDeque;

@@ -1,6 +1,7 @@
 //! Finds the end of the archived log, and uploads the entries after it.
 //!
-//! Even a leader looks the end up before each upload: a copy of its data may be running elsewhere.
+//! Even the leader looks up the end before each upload, because a copy of its data directory may be
+//! running elsewhere, and uploading too.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! What both kinds of upload share: the member's data, and the way from it to the store.
+//! The code that uploads of segments and of bases share: access to the member's data, and to the store.
 
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;

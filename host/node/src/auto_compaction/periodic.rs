@@ -1,9 +1,9 @@
 //! The schedule of periodic compaction, without a clock or I/O.
 //!
-//! Invariant: a sample's revision has existed for at least the sample's age. An age grows only by
-//! the time for which this member runs, on its monotonic clock. The times of revisions
-//! (`member/times`) cannot give that guarantee: they are the leaders' wall clocks, and after a
-//! restart a clock that was set forward looks the same as a long downtime.
+//! Invariant: a sample's revision has existed for at least the sample's age, so no revision is
+//! compacted early. An age grows only while this member runs, by its monotonic clock. The recorded
+//! times of revisions (`member/times`) cannot give that guarantee: they come from the leaders' wall
+//! clocks, and after a restart a clock that was set forward looks the same as a long downtime.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Passes a backup from the thread that writes it to the connection that sends it.
 //!
-//! The thread holds its view until the client has all but the last chunks. Meanwhile the state file
-//! cannot reuse pages, so the backup fails once the disk needs them.
-//! A client that stops reading is disconnected, which ends the thread.
+//! The thread holds its view until the client has received all but the last chunks. While a view is
+//! held, the state file cannot reuse freed pages, so the backup is aborted if the disk runs short
+//! of space. A client that stops reading is disconnected, which ends the thread.
 
 use std::io::{self, ErrorKind, Write};
 use std::pin::pin;

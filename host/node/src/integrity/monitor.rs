@@ -5,7 +5,8 @@
 //! id. As in etcd, the alarm blocks writes in the whole cluster. When the operator disarms it, the
 //! member replaces its state with the leader's and serves again.
 //!
-//! A replica must not stop the voters, so it raises no alarm, and replaces its state unasked.
+//! A replica raises no alarm, because the alarm would block the voters' writes. It replaces its
+//! state without waiting for the operator.
 //!
 //! The same loop maintains the STALLED alarm, and transfers leadership away from a member that is
 //! out of service or has stopped applying ([`ApplyWatchdog`]).

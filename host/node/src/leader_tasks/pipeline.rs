@@ -1,19 +1,19 @@
 //! Proposes the steps of one task, several at a time, so that slow links do not limit its rate.
 //!
-//! A step that does not name its position, such as a compaction's, is the same command every time,
-//! so the next can be proposed before the previous one is applied. Each applied step of that command
-//! allows one more in flight. A step that names its position is never the same twice, and stays
-//! alone. Surplus steps at the end of a task are stale, as when two leaders propose one.
+//! Some steps, such as a compaction's, do not name a position and are the same command every time, so the next can
+//! be proposed before the previous one is applied. Each applied step of that command allows one more in flight. A
+//! step that names its position differs each time, so only one is in flight. Surplus steps at the end of a task are
+//! stale and harmless, as when two leaders propose the same step.
 //!
 //! Invariants:
-//! - Steps are spaced by twice the time that applying the last one took. They then use about half of
-//!   the apply thread's time, so a slower follower keeps up, and a client's write seldom waits for more
-//!   than one. A member without followers does not wait while no step is in flight.
+//! - Steps are spaced by twice the time that applying the last one took. They then use about half
+//!   of the apply thread's time, so a slower follower keeps up, and a client's write seldom waits
+//!   for more than one step. A member without followers skips the pause when no step is in flight.
 //! - No more steps are in flight than that spacing needs over the shortest round trip. More would pile up
 //!   while the CPU or a disk is busy, and a client's write would then wait for all of them.
-//! - Writes override both: a step is due after a quarter as much was written as a step of a
-//!   compaction removes. No rate of writes can therefore outrun a compaction.
-//! - Steps that dirty many pages wait for the disk, so that applying never blocks on those.
+//! - Client writes override both rules: a step is due once clients have written a quarter of what
+//!   one compaction step removes. No rate of writes can therefore outrun a compaction.
+//! - Steps that dirty many pages are delayed until the disk catches up, so that they never block the apply thread.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the parts of the API note about a call while they serve it. The notes are for logs and
+//! The facts that the API records about a call while serving it. They are only for logs and
 //! metrics: no limit or permission may depend on them.
 
 use std::future::poll_fn;

@@ -1,7 +1,7 @@
 //! Which client was granted each lease on this member. The replicated state does not record that.
 //!
-//! Beyond its limit the table is a random sample, in which a lease stands for several. Sums per
-//! client stay unbiased.
+//! When the table is full, it keeps a random sample, and weights each sampled lease by the number
+//! of leases that it represents. The totals per client are then unbiased estimates.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Finds the prefixes under which keys are counted and reported.
 //!
-//! A *directory* is a prefix that ends with `/`, or the empty one. A leading `/` alone is none, so
-//! `/a/` and `a/` both have depth 1.
+//! A *directory* is a prefix that ends with `/`, or the empty prefix. A leading `/` alone does not
+//! count as a directory, so `/a/` and `a/` both have depth 1.
 
 use bytes::Bytes;
 

@@ -1,7 +1,7 @@
 //! Delivers a line per request to the file of `--request-log`, and to the clients of `Load.Follow`.
 //!
-//! Each has its own filter and a bounded queue. A request never waits for one: a line that does not
-//! fit, or cannot be written, is dropped and counted.
+//! The file and each client have their own filter and bounded queue. A request never waits for a
+//! queue: a line that does not fit, or cannot be written, is dropped and counted.
 
 use std::io::{self, Write};
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! Turns what threads and members have counted into the rows of `Load.Top`.
 //!
-//! A thread selects what the request asks for, parts are merged, and only the member that responds
-//! finds the prefixes and sorts. Every step keeps the total.
+//! Each thread selects the counts that the request asks for, and the results are merged per member and then per
+//! cluster. Only the member that responds groups them by prefix and sorts them. Every step preserves the total.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;

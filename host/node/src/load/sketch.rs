@@ -1,11 +1,11 @@
 //! A heavy-hitters sketch over keys and the directories above them ("sample and hold").
 //!
-//! It has a level for keys, one for each depth of directories, and level 0 for no prefix at all. An
-//! item is counted once, at the most specific level that holds its name. A level holds the first
-//! names that it sees. When it is half full, it adds a name only by chance, in proportion to the
-//! item's share of all weight that the level has not held. Heavy names therefore get in soon.
+//! The sketch has a level for keys, one for each depth of directories, and level 0 for no prefix at all. An item is
+//! counted once, at the most specific level that tracks its key or directory. A level tracks the first names that
+//! it sees. Once it is half full, it adds a name only at random, with a probability proportional to the item's
+//! share of all the weight that the level has missed. Heavy names are therefore added soon.
 //!
-//! - Nothing is evicted, so a name's count is exact from the moment it is held.
+//! - Nothing is evicted, so a name's count is exact from the moment it is tracked.
 //! - What a level misses is counted at a more general one. Totals stay exact, and a million
 //!   distinct keys still add up under their prefix.
 

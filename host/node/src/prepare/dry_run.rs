@@ -1,10 +1,11 @@
-//! The dry run of a machine: a replay of the last entries, `rebuild` and `check` on the whole state,
-//! and the migration, without and with requests, followed by those two again. All writes are discarded.
+//! The dry run of a state machine. It replays the most recent entries, runs `rebuild` and `check`
+//! on the whole state, runs the schema migration without and then with requests, and runs `rebuild`
+//! and `check` again on the result. All writes are discarded.
 //!
 //! Invariants:
-//! - It is complete only if every part has covered the whole state.
-//! - A failure that the last finalised machine shares is the state's. It makes the dry run incomplete,
-//!   and is no reason to refuse the machine that may be its cure.
+//! - A dry run is complete only if every part has covered the whole state.
+//! - If the last finalised machine has the same failure, the state is at fault. The dry run is then
+//!   incomplete, but the new machine is not refused, because it may be the fix.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

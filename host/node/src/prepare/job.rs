@@ -1,7 +1,7 @@
 //! Runs dry runs in the background, one at a time, and publishes their progress.
 //!
-//! A dry run holds its view until it ends, which retains the rows that are overwritten meanwhile.
-//! One that has to wait for another therefore lets go of its view, and takes the latest one later.
+//! A dry run holds its view until it ends, which retains the rows that are overwritten meanwhile. A
+//! queued dry run therefore releases its view, and takes the latest view when it starts.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What this member has found out about one component, and the readiness report that says so.
+//! The result of compiling and dry-running one component on this member, and the readiness report made from it.
 
 use instar_apply::stall::Backoff;
 use instar_config::Rules;

@@ -9,10 +9,9 @@
 //!   restarted, installed a snapshot or purged those entries. An activation neither waits for such a
 //!   member's digest nor compares it.
 //! - Each entry runs as on probation. The machine fails if it would be rolled back.
-//! - The state is the one after those entries, so most of their comparisons no longer hold. Each
-//!   transaction therefore runs once more without them. Nor would a put create its key, so some run
-//!   again after a delete. Those runs are not part of the digest, which
-//!   members of earlier releases compute too.
+//! - The state already includes those entries, so most of their comparisons fail, and their puts create no key. To
+//!   exercise that code too, each transaction runs once more without its comparisons, and some puts run again after
+//!   a delete. These extra runs are left out of the digest, which must match that of earlier releases.
 //! - Then one instance runs all the entries, as it would after `finalise`, when batch sizes differ
 //!   between members. A different result means that the machine wrongly keeps state in memory.
 

@@ -1,6 +1,6 @@
-//! Counts what is in use, against a limit that may change.
+//! Counts the use of a resource, such as connections or bytes, against a limit that may change.
 //!
-//! Threads do not lock each other out, so each may exceed a limit by one amount.
+//! The counter is lock-free and the limit is soft: each thread may exceed it by the amount of one request.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -14,7 +14,7 @@ pub struct Allowance {
     limit: AtomicUsize,
 }
 
-/// Counts an amount until it is dropped.
+/// Holds an amount of an [`Allowance`], and returns it when dropped.
 #[derive(Debug)]
 pub struct Permit {
     of: Arc<Allowance>,
@@ -45,12 +45,13 @@ impl Allowance {
         if before < self.limit() { Some(permit) } else { None }
     }
 
-    /// What this part of `all` may use, so that something remains for others.
+    /// How much of the shared allowance `all` this one may use: half of what the others leave free.
     pub(super) fn share_of(&self, all: &Self) -> usize {
         limits::fair_share(all.limit(), all.used().saturating_sub(self.used()), 1)
     }
 
-    /// Takes from both. `None` if a limit or the share is reached.
+    /// Takes `amount` from this allowance and from the shared one, `all`. `None` if either is at
+    /// its limit, or if this allowance has used its share of `all`.
     pub fn take_from(self: &Arc<Self>, all: &Arc<Self>, amount: usize) -> Option<[Permit; 2]> {
         if self.used() >= self.share_of(all) {
             return None;

@@ -1,4 +1,4 @@
-//! Who makes a request, and the weight and rate limit that `--client-limits` gives that client.
+//! A client as the scheduler sees it: its identity, and the weight and rate limit from `--client-limits`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use super::rate_limit::RateLimit;
 use super::tenants::Tenant;
 use super::work::Work;
 
-/// The identity that shares are given to. It is the same on all of a client's connections.
+/// The identity by which the scheduler shares capacity. It is the same on all of a client's connections.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ClientId {
     User(Arc<str>),
@@ -139,7 +139,8 @@ impl Users {
         Ok(known().at(auth_revision).entry(name).or_insert(client).clone())
     }
 
-    /// A user's own setting wins. Among its roles the highest value does, as permissions add up.
+    /// Builds a user's client from the limits. A setting for the user overrides those for its roles. Among the
+    /// roles the highest value wins, because a further role should only add to what a user may do.
     fn apply(&self, name: Arc<str>, roles: &[String]) -> Client {
         let mut weight = None;
         let mut rate = None;

@@ -1,7 +1,8 @@
 //! Limits the range reads of one connection, from their admission until their response is sent.
 //!
-//! A connection that reads slowly therefore waits for itself, and takes only a part of its client's
-//! memory. Each size has its own limit, so a page never waits for a huge list.
+//! A connection that reads its responses slowly therefore delays only its own reads, and holds only
+//! a part of its client's memory budget. Small, large and huge reads have separate limits, so a
+//! request for one page of a list never waits behind a huge list.
 
 use std::sync::Arc;
 

@@ -7,9 +7,9 @@
 //!
 //! Invariants:
 //! - A client is *eligible* while it is below its shares of the capacity and of the memory.
-//! - No client's virtual time is behind that of the last request that started. A client therefore
-//!   saves no credit while it is idle, but it keeps its debt.
-//! - `ready` has the eligible clients that wait, and `backlogs` all clients that wait.
+//! - No client's virtual time is less than that at which the last request started. A client therefore earns no
+//!   priority by being idle, but an expensive request still delays its next ones.
+//! - `ready` holds the eligible clients that have waiting requests, and `backlogs` all clients that have any.
 
 use std::collections::BTreeMap;
 
@@ -32,8 +32,8 @@ pub(super) struct Limits {
     pub(super) waiting: usize,
     /// The memory that requests hold, also after they have ended.
     pub(super) memory_bytes: usize,
-    /// One client's part of it. What a client holds beyond this does not count towards the total,
-    /// so that one huge response does not stop other clients.
+    /// One client's share of `memory_bytes`. Memory that a client holds beyond its share does not
+    /// count towards the total, so that one huge response does not block other clients.
     pub(super) memory_share_bytes: usize,
 }
 
@@ -204,8 +204,8 @@ impl<T> FairQueue<T> {
         Some(request)
     }
 
-    /// If too much is waiting, removes the newest request of the client with the most. `work` is
-    /// the part of the waiting sizes that takes no memory.
+    /// If the queue is over its limit, removes the newest request of the client with the largest backlog. `work` is
+    /// the part of the waiting sizes that stands for expected work: it takes no memory, so it does not count.
     pub(super) fn refuse_next(&mut self, work: usize) -> Option<Request<T>> {
         if self.waiting.saturating_sub(work) <= self.limits.waiting {
             return None;
@@ -227,7 +227,7 @@ impl<T> FairQueue<T> {
         });
     }
 
-    /// Records that something of a client's holds `after` bytes of memory instead of `before`.
+    /// Records that one of a client's responses now holds `after` bytes of memory instead of `before`.
     pub(super) fn hold(&mut self, id: &ClientId, before: usize, after: usize) {
         self.update(id, |account| account.memory_bytes = account.memory_bytes - before + after);
     }
@@ -267,7 +267,7 @@ impl<T> FairQueue<T> {
         result
     }
 
-    /// Removes the idle accounts, except for those with the most debt.
+    /// Removes the idle accounts, except for those with the highest virtual times.
     fn sweep(&mut self) {
         let idle = self.accounts.iter().filter(|(_, account)| account.is_idle());
         let mut idle: Vec<_> = idle.map(|(id, account)| (account.time, id.clone())).collect();

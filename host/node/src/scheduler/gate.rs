@@ -1,7 +1,7 @@
 //! A [`FairQueue`] that threads share, at which requests wait for a [`Slot`].
 //!
-//! While little is in flight and nothing waits, a request passes *unscheduled*: it takes no lock,
-//! and is not charged to its client. Such requests are in flight in addition to the capacity.
+//! While little is in flight and nothing waits, a request takes a fast path, called *unscheduled*:
+//! it takes no lock, is not charged to its client, and does not count against the queue's capacity.
 //!
 //! Invariant: whenever the lock is released, no waiting request could start.
 
@@ -32,7 +32,7 @@ pub(super) struct Gate {
     unscheduled_limit: usize,
     /// A copy of [`FairQueue::waiting`].
     waiting: AtomicUsize,
-    /// The part of it that stands for work, and not for bytes.
+    /// The part of `waiting` that stands for expected work, and not for bytes in memory.
     pub(super) waiting_work: Arc<Allowance>,
     state: Mutex<State>,
     metrics: QueueMetrics,
@@ -51,7 +51,7 @@ impl State {
         }
     }
 
-    /// How a request is counted that the queue has just started.
+    /// How to count a request that the queue has just started.
     fn started(&self) -> Counted {
         match &self.window {
             Some(window) => Counted::Write { began: Instant::now(), began_wide: window.is_wide() },
@@ -143,7 +143,7 @@ impl Gate {
         }
     }
 
-    /// Changes the queue, and then starts and refuses what has become due.
+    /// Changes the queue, then starts the requests that now fit, and refuses those that exceed the queue's limit.
     fn change<R>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> R) -> R {
         let mut state = self.state.lock();
         state.follow_window();
@@ -153,7 +153,7 @@ impl Gate {
         let work = self.waiting_work.used();
         let refused: Vec<_> = std::iter::from_fn(|| state.queue.refuse_next(work)).collect();
         self.waiting.store(state.queue.waiting(), Ordering::Relaxed);
-        // Sending fails if the request has just been dropped. That drops its slot, which locks.
+        // Unlock first: sending to a request that was just cancelled drops its slot, which takes this lock.
         drop(state);
         for (Request { size, item: (client, sender) }, counted) in started {
             let place = Place { gate: self.clone(), size, counted };
@@ -243,7 +243,7 @@ impl Slot {
         &self.client
     }
 
-    /// Whether this is a write that takes longer than its size says.
+    /// Whether this is a write that is expected to take more work than its bytes alone would.
     pub fn is_costly(&self) -> bool {
         self.is_costly
     }
@@ -269,7 +269,7 @@ impl Slot {
         std::mem::take(&mut self.reservation)
     }
 
-    /// Ends a write that has been applied, so that its latency says how loaded the cluster is.
+    /// Ends a write that has been applied. Only such a write's latency is used to measure the cluster's load.
     pub fn applied(mut self, response_bytes: usize) {
         self.charge(Duration::ZERO, response_bytes);
         self.is_applied = true;
@@ -319,7 +319,7 @@ pub(super) struct Memory {
     gate: Arc<Gate>,
     id: ClientId,
     bytes: usize,
-    /// The most that it counts as, so that one connection cannot take its client's whole share.
+    /// The most bytes that this response is charged, so that one connection cannot take its client's whole share.
     counted_bytes: usize,
 }
 

@@ -11,14 +11,16 @@
 //! | Small | Small writes and reads, live watch events | Writes and range reads have a gate each |
 //! | Large | Large writes and reads, watch history, backups, module queries | Gates of their own |
 //!
-//! A request waits only for others at its gate, and each gate has its own capacity, so no class
-//! starves. The classes meet in the Raft log and on the CPU. There the large class gives way: it
-//! has few bytes in the log while small requests arrive, and yields the CPU after each slice.
+//! A *gate* is a fair queue with a limit on the work in flight. A request waits only for other requests at its own
+//! gate, and each gate has its own capacity, so no class starves. The classes still compete for the Raft log and
+//! the CPU, where small requests have priority: few bytes of large writes may be in flight while small requests
+//! arrive, and a large read yields the CPU after each slice of its work.
 //!
-//! - A write's size includes the work that it is expected to take, so a short request can be large.
+//! - A write's size includes the work that applying it is expected to take. A request of a few
+//!   bytes, such as a range delete, can therefore count as large.
 //! - The scheduler only delays requests. It runs none, and nothing replicated depends on it.
-//! - It delays a request only for the sake of others. A slow [`Connection`] waits for itself, and
-//!   the gates for writes widen while the cluster could take more (`write_window`).
+//! - A request is delayed only to protect other requests. A [`Connection`] that reads its responses slowly delays
+//!   only its own reads, and the gates for writes admit more while the cluster has spare capacity (`write_window`).
 //! - A request is refused only if its queue is full, or if it is a write that waits until the
 //!   request timeout. In both cases it has had no effect.
 //! - Dropping the future of a waiting request removes it from its queue.
@@ -69,7 +71,7 @@ use crate::limits;
 
 /// The scheduler of one member.
 pub struct Scheduler {
-    /// Those of large reads. Huge reads have the same again.
+    /// The limits of the gate for large reads. The gate for huge reads has the same limits, counted separately.
     large_read_limits: Limits,
     request_timeout: Duration,
     status: Arc<MemberStatus>,
@@ -82,7 +84,7 @@ pub struct Scheduler {
     scans: Arc<Gate>,
     backups: Arc<Gate>,
     peer_queries: Arc<Gate>,
-    /// Takes turns among the addresses that try one user's password.
+    /// Limits the logins per pair of address and user name, so that one address cannot fill that user's queue.
     logins: Arc<Gate>,
     /// Shares the CPU time of bcrypt among the users.
     passwords: Arc<Gate>,
@@ -113,7 +115,7 @@ impl Scheduler {
         let waiting = tunable!(limits::WAITING_REQUESTS);
         let reads = cores * limits::SMALL_READS_SHARE;
         let small_reads = Limits::new(reads, 2 * reads, waiting);
-        // One client leaves room for another, if there is room for two.
+        // One client may use all slots but one, so that a second client can start, unless there is only one slot.
         let all_but_one = |all: usize| Limits::new((all - 1).max(1), all, waiting);
         let large_read_limits = large_read_limits(cores, responses_bytes);
         // Half of the CPUs stay free for authenticated clients.
@@ -232,8 +234,8 @@ impl Scheduler {
         Ok(waited)
     }
 
-    /// Waits until a password of this user may be hashed. The name is not proven yet, so a flood from one
-    /// address must not delay that user's logins from another.
+    /// Waits until a password of this user may be hashed. Anyone can claim a user name, so requests first queue per
+    /// address: a flood from one address must not delay that user's logins from another.
     ///
     /// # Errors
     /// The queue is full.
@@ -247,7 +249,7 @@ impl Scheduler {
         Ok([first, pass(&self.passwords, client(user), 1).await?])
     }
 
-    /// Records the fuel that modules have used for a write, which predicts its client's next ones.
+    /// Records the fuel that modules have used for a write, to predict the cost of that client's next writes.
     pub fn note_module_fuel(&self, slot: &Slot, fuel: u64) {
         self.module_costs.observe(slot.client(), slot.write_cost, fuel);
     }
@@ -292,7 +294,7 @@ impl Scheduler {
         let began = Instant::now();
         let reservation = client.reserve(work).await;
         let mut slot = pass(gate, client, size).await?;
-        // It keeps its slot meanwhile, so that later writes wait in the fair order.
+        // The write keeps its slot while the member catches up, so that later writes wait in the fair queue.
         if let Some(index) = self.awaited_index(work) {
             let waiting = self.apply_metrics.begin_wait();
             tokio::select! {
@@ -306,8 +308,8 @@ impl Scheduler {
         Ok(slot)
     }
 
-    /// The entry that this member must apply before it proposes a write. Shares alone do not bound
-    /// what is unapplied, because other members write too, and a cancelled write stays in the log.
+    /// The log index that this member must apply before it proposes a write, if it lags too far. The gates alone do
+    /// not bound the unapplied entries, because other members propose too, and a cancelled write stays in the log.
     fn awaited_index(&self, work: Work) -> Option<u64> {
         let Work::Write { .. } = work else { return None };
         let MemberStatus { indices, service, .. } = &*self.status;
@@ -354,7 +356,8 @@ impl Scheduler {
         })
     }
 
-    /// Without a leader no write ends, so those that wait behind them must time out too.
+    /// Applies the request timeout to a write's wait. Without a leader, the writes in flight do not
+    /// complete, so the writes that are queued behind them need a timeout too.
     async fn with_timeout<T>(
         &self,
         work: Work,
@@ -376,7 +379,7 @@ async fn pass(gate: &Arc<Gate>, client: Client, size: usize) -> Result<Slot, Ref
     }
 }
 
-/// Counts a throttled write as refused when dropped, which includes one whose client has given up.
+/// Counts a rate-limited write as refused when the guard is dropped, which also happens if the client cancels.
 struct RefusalGuard<'a>(&'a Tenant);
 
 impl Drop for RefusalGuard<'_> {
@@ -385,7 +388,7 @@ impl Drop for RefusalGuard<'_> {
     }
 }
 
-/// Whether small requests have arrived recently, to which large writes give way.
+/// Tracks whether small requests have arrived recently. If so, fewer bytes of large writes may be in flight.
 struct SmallRequests {
     began: Instant,
     /// In milliseconds since `began`.

@@ -1,5 +1,6 @@
-//! Predicts the work that modules will do for a client's write, from the fuel of its recent ones. Its calls
-//! have one average, and its other writes, for which only hooks run, another.
+//! Predicts the work that modules will do for a client's write, from the fuel that the client's
+//! recent writes used. Each client has two moving averages: one for its module calls, and one for
+//! its other writes, which run only hooks.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,12 +17,12 @@ const FUEL_PER_BYTE: u64 = 16;
 const LEAST_BYTES: usize = 4 << 10;
 /// Limits how long one write affects the next ones.
 const MOST_BYTES: u64 = 4 << 20;
-/// The last write's part of an average, as a divisor.
+/// The latest write has a weight of one over this number in the moving average.
 const AVERAGED_WRITES: usize = 8;
 
 #[derive(Default)]
 pub(super) struct ModuleCosts {
-    /// By whether the writes are calls.
+    /// The average cost in bytes, keyed by whether the writes are module calls, and by the client.
     averages: Mutex<BTreeMap<(bool, ClientId), usize>>,
     has_costly_hooks: AtomicBool,
 }
@@ -43,7 +44,7 @@ impl ModuleCosts {
         let bytes = (fuel / FUEL_PER_BYTE).min(MOST_BYTES) as usize;
         let is_call = match cost {
             WriteCost::Call => true,
-            // The reactions to a large delete say nothing about the next put, but a tenant pays for them.
+            // A large delete does not predict the cost of the next put, so it is ignored, except for a tenant.
             WriteCost::Rows(rows)
                 if rows > limits::SMALL_WRITE_BYTES && client.tenant.is_none() =>
             {

@@ -16,14 +16,15 @@ use crate::limits;
 
 /// A client that was idle may make this much time's worth of requests at once.
 const BURST: Duration = Duration::from_secs(1);
-/// One write under a limit that was set far too low must not block its tenant after that is corrected.
+/// The most time that one request is charged. Otherwise one write under a limit that was set far
+/// too low would block its tenant long after the limit is corrected.
 const LONGEST_COST: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(super) struct RateLimit {
     per_second: AtomicU64,
-    /// When the requests so far would have ended at exactly the limit. A request holds the lock
-    /// while it waits, so one that is dropped uses none of the rate.
+    /// The time at which the requests admitted so far would end if they ran at exactly the limit. A request holds
+    /// the lock while it waits and is charged only afterwards, so a cancelled request uses none of the rate.
     paid_until: Mutex<Instant>,
     queue: Semaphore,
     waiting_bytes: Arc<Allowance>,
@@ -79,7 +80,8 @@ impl RateLimit {
     }
 }
 
-/// A request that costs more than a burst passes once all earlier ones are paid for.
+/// Charges `cost` if the request may start now. A request that costs more than `BURST` starts once
+/// `paid_until` has passed.
 fn try_pay(paid_until: &mut Instant, cost: Duration) -> bool {
     let now = Instant::now();
     let start = now.max(*paid_until);

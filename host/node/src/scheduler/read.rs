@@ -1,14 +1,14 @@
 //! Paces a range read while it runs on a query thread.
 //!
-//! How much a range holds is known only as it is read, so every read starts as a small one. Once it
-//! has done more work than that allows, it continues as a large read if one could start right now.
-//! Otherwise it is interrupted, and its caller queues it as a large read. A large read becomes a
-//! huge one in the same way.
+//! The size of a range is known only as it is read, so every read starts as a small read. Once it exceeds the work
+//! allowed for a small read, it continues as a large read if that gate has room right now. Otherwise the read is
+//! interrupted, and its caller queues it again as a large read. A large read becomes a huge read in the same way.
 //!
 //! A large or huge read keeps its thread, but runs in slices. Only as many slices as there are cores
 //! run at once, and they are shared fairly. Between two slices the read ends if its caller has gone.
 //!
-//! Invariant: a small read never blocks its thread, and there are more threads than other reads.
+//! Invariant: a small read never blocks its thread, and there are more query threads than large and
+//! huge reads in flight. Those reads therefore cannot occupy every thread.
 
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -49,7 +49,7 @@ impl ReadGates {
 /// Why a read must stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Interrupted {
-    /// It must wait for its turn as this work.
+    /// The read has outgrown its class, and must queue again as this kind of work.
     TooLarge(Work),
     /// Its call was cancelled, or its deadline has passed.
     Abandoned,

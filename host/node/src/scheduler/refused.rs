@@ -3,7 +3,7 @@
 /// Why a request does not run. It has had no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
-    /// Its queue is full, and its client has the most in it.
+    /// A rate limit's queue is full, or a gate's queue is full and this client has the largest backlog in it.
     QueueFull,
     /// It is a write, and has waited until the request timeout.
     TimedOut,

@@ -1,9 +1,10 @@
-//! The limits that hold for a tenant on each member, and the record of what this member has refused it. The
-//! state machine stores the limits, and enforces those on stored data.
+//! Enforces a tenant's per-member limits (connections, calls, watchers and write rate), and records which of them
+//! have refused its requests. The state machine stores all limits, and enforces those on stored data.
 //!
 //! Invariants:
-//! - What a tenant has open stays counted while its limits change.
-//! - A tenant that is in use is one `Arc`. A later tenant of its name is another.
+//! - A tenant's open connections, calls and watchers stay counted when its limits change.
+//! - While a tenant is in use, exactly one `Arc` represents it. A tenant that is deleted and
+//!   created again under the same name gets a new `Arc`, so pointer equality tells the two apart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,24 +75,25 @@ struct Refusals {
 }
 
 impl Tenant {
-    /// `None` if it has as many connections as it may, or half of those that other tenants leave.
+    /// Counts a connection. `None` if the tenant is at its own limit, or already has half of the
+    /// connection slots that other tenants leave free.
     pub fn connect(&self) -> Option<[Permit; 2]> {
         let permits = self.connections.take_from(&self.all_connections, 1);
         let is_own_limit = self.connections.used() >= self.connections.limit();
         self.or_refuse(permits, if is_own_limit { "connections" } else { "member-connections" })
     }
 
-    /// Counts the calls in flight on one connection. `None` if it has as many as it may.
+    /// Counts the calls in flight on one connection. `None` if the tenant is at its limit of calls.
     pub fn begin_calls(&self, calls: usize) -> Option<Permit> {
         self.or_refuse(self.calls.take(calls), "calls")
     }
 
-    /// `None` if it has its part of the connections with wide receive windows.
+    /// Counts a connection with large HTTP/2 receive windows. `None` if the tenant is at its limit of those.
     pub fn widen(&self) -> Option<Permit> {
         self.wide_connections.take(1)
     }
 
-    /// `None` if it has as many watchers as it may.
+    /// Counts a watcher, or several for a long key. `None` if the tenant is at its limit of watchers.
     pub fn watch(&self, key_bytes: usize) -> Option<Permit> {
         self.or_refuse(self.watchers.take(1 + key_bytes / limits::TENANT_WATCHER_BYTES), "watchers")
     }
@@ -122,7 +124,7 @@ impl Tenant {
         permit
     }
 
-    /// The recent ones.
+    /// The recent refusals. Older ones are removed first.
     fn refusals(&self) -> MutexGuard<'_, Refusals> {
         let mut refusals = self.refusals.lock();
         refusals.by_limit.retain(|_, (_, last)| last.elapsed() < limits::TENANT_REFUSAL_REPORT);
@@ -181,7 +183,7 @@ impl Tenants {
         }
         let found = look_up()?;
         let mut known = self.known_at(auth_revision);
-        // Otherwise another thread may have seen newer limits meanwhile.
+        // A result for an outdated auth revision must not overwrite newer limits that another thread has stored.
         let is_current = known.auth_revision == auth_revision;
         let kind = match found {
             UserKind::OfTenant(record) => {
@@ -196,7 +198,8 @@ impl Tenants {
         Ok(kind)
     }
 
-    /// What each tenant has open on this member, and was refused. `connection_limit` is its share alone.
+    /// Each tenant's usage and refusals on this member. `connection_limit` is the tenant's share of
+    /// the member's connections, without regard to its own limit.
     pub fn report(&self) -> Vec<pb::Tenant> {
         self.known_at(0).tenants.iter().map(|((_, id), tenant)| tenant.report(*id)).collect()
     }

@@ -29,7 +29,7 @@ pub enum Work {
 /// What applying a write takes besides its bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteCost {
-    /// The state machine's work on rows that exist, as the size of a put that takes as long.
+    /// The state machine's work on existing rows, expressed as the size of a put that would take as long.
     Rows(usize),
     /// It runs a module's procedure.
     Call,

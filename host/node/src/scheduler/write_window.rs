@@ -1,12 +1,12 @@
-//! Widens a gate for writes while its limit, and not the cluster, is what they wait for.
+//! Lets more bytes of writes be in flight while the bottleneck is the gate's limit, and not the cluster.
 //!
 //! With a long round trip, a fixed number of bytes in flight leaves disks and links idle. As in TCP
-//! Vegas, latency tells the two cases apart: on an idle path it stays the same when more is in
-//! flight. The window doubles per round trip while that holds and the queue is long, and shrinks at
-//! the same pace otherwise.
+//! Vegas, latency shows where the bottleneck is: while the cluster has spare capacity, latency
+//! stays the same when more is in flight. The window doubles per round trip while latency is stable
+//! and the queue is long. It shrinks at the same pace when latency rises or the queue is empty.
 //!
-//! Invariant: the latency to compare with rises only by writes that began with no extra bytes
-//! allowed. A queue that the window itself has caused therefore never widens it further.
+//! Invariant: only a write that began while the window was at its base size can raise the baseline latency. Delay
+//! that a wide window causes is therefore never taken for the baseline, which would widen it further.
 
 use std::time::Duration;
 

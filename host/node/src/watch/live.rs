@@ -1,5 +1,5 @@
-//! The hub's part in live queries. The API evaluates a query, and the hub queues each result for the
-//! watcher like an event.
+//! Delivers the results of live queries. The API evaluates a query, and the hub queues each result
+//! for the watcher like an event.
 //!
 //! Invariant: a result is never older than a progress notification that its stream has already sent.
 

@@ -1,8 +1,9 @@
 //! Throttles catching up from storage in favour of writers.
 //!
-//! A segment takes tens of milliseconds on a worker thread, usually on all workers at once. Done in
-//! one go, it would delay every put by that long. It is therefore done in slices, with a pause
-//! after each. The pause grows with the rate of writes: a few writers need short slices, but little CPU.
+//! Reading a segment of past events takes tens of milliseconds on a worker thread, usually on all
+//! workers at once. Done in one go, it would delay every put by that long. It is therefore done in
+//! slices, with a pause after each. The pause grows with the rate of writes: at a low rate, short
+//! slices keep the writers' latency low, and the writers need little of the CPU.
 //!
 //! Invariant: a pause ends once half as many revisions have been written as were caught up, so
 //! watchers always gain on writers.

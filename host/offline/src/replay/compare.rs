@@ -1,11 +1,11 @@
 //! Compares a state machine with the one that was active, on an archive's entries, for
 //! `machine test --from-archive`.
 //!
-//! Both apply each entry to the state that the cluster had before it, so one difference hides no
-//! other. They get a client's request as it was sent, without what modules made of it. Calls and timers
-//! of modules are counted as skipped, and so are the entries during an earlier migration.
+//! Both machines apply each entry to the state that the cluster had before that entry, so one difference does not
+//! affect later entries. They get a client's request as it was sent, without the writes that modules added. Module
+//! calls and timers are counted as skipped, and so are the entries during an earlier migration.
 //!
-//! If the machine has a migration of its own, that then runs on the last state, with the last requests.
+//! If the new machine has a schema migration, that then runs on the final state, with the most recent requests.
 
 use std::ops::ControlFlow;
 use std::path::Path;

@@ -1,6 +1,7 @@
 //! Lists the revisions in an archive that changed keys with a prefix, for `history --from-archive`.
 //!
-//! A replay only goes forward. It therefore starts at ever earlier bases, until it has found enough.
+//! A replay can only go forwards. To find the latest changes, it therefore starts at the newest
+//! base snapshot, and then at earlier ones, until it has found enough.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,8 +1,8 @@
-//! Finds the last state that is not after a target, while entries are replayed.
+//! Finds, while entries are replayed, the last state at or before a target time or revision.
 //!
-//! An entry's time is the leader's clock, which may have been wrong. A time that does not fit its
-//! segment and the entries before it never ends the search: a later entry may show that it was early
-//! enough.
+//! An entry's time comes from the leader's clock, which may have been wrong. A time that is
+//! inconsistent with its segment or with earlier entries therefore never ends the search: a later
+//! entry with a plausible time may still be before the target.
 
 use std::io;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Checks on a component before it is compiled, and on the names that it declares.
 //!
-//! Invariant: these limits, and `check_fits_slot`, decide what a cluster accepts. An engine's pool
-//! refuses nothing within them, so a member without a pool decides the same.
+//! Invariant: these limits, and `check_fits_slot`, alone decide which components a cluster accepts. Wasmtime's
+//! instance pool accepts everything within them, so members with and without a pool decide the same.
 
 use wasmtime::wasmparser::{ComponentInstance, Instance, Parser, Payload};
 

@@ -1,4 +1,4 @@
-//! Finds out on which version of `guest-kv` an author has built a state machine.
+//! Detects the version of the `guest-kv` library with which a state machine was built.
 
 use instar_config::machine_library::UNRECORDED;
 use wasmtime::wasmparser::{Parser, Payload};

@@ -1,6 +1,6 @@
 //! The supported versions of the state machine's WIT interface.
 //!
-//! A component's imports determine its version. The older versions are frozen, and the host does
+//! A component's imports determine its version. The older versions are frozen, and the host works
 //! without the exports that they lack.
 
 use wasmtime::Engine;

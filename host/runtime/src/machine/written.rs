@@ -1,7 +1,7 @@
 //! Counts the writes of an entry or other call against the limits.
 //!
-//! Whatever was written must be removable in one entry, so removal raises the limits: each row that
-//! an entry removes from a derived table *earns* it more writes, a longer key, and fuel.
+//! One entry must be able to delete any amount of data, as a range delete does, so deleting raises the limits: each
+//! row that an entry removes from a derived table *earns* the entry more writes, a longer key, and fuel.
 //!
 //! Invariants:
 //! - Only a row that existed before the entry earns anything, and only once. An entry therefore

@@ -1,5 +1,5 @@
-//! The steps of loading and running a version 2 module one by one, for fuzzing. There is no cache,
-//! no telemetry and no call of `describe`.
+//! Exposes each step of loading and running a version 2 module, for fuzzing. There is no cache, no
+//! telemetry and no call of `describe`.
 
 use std::sync::Arc;
 

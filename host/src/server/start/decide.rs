@@ -2,9 +2,9 @@
 //!
 //! docs/failures.md has the rules, and `tests` checks these rules for every combination of facts:
 //! - With incomplete evidence, the member keeps its data and waits.
-//! - It founds a cluster only if nothing says that one exists.
-//! - It sets data aside only for a cluster that continues it, and deletes no other data.
-//! - It forces no second cluster at the addresses of one that runs.
+//! - It bootstraps a new cluster only if there is no evidence that the cluster already exists.
+//! - It moves its data aside only to join a cluster that is known to have all that data, and deletes no other data.
+//! - `--force-new-cluster` never creates a second cluster at the addresses of a running one.
 //! - A removed member takes no other member's place.
 //! - The membership changes only for a member that can write its disk.
 

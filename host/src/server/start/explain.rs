@@ -1,7 +1,7 @@
 //! What a waiting member tells its operator and its peers.
 //!
-//! Invariant: only a member that reaches peers with data, and no leader, mentions
-//! `--force-new-cluster` as a remedy. No advice is to shorten `--initial-cluster`.
+//! Invariant: a member suggests `--force-new-cluster` only if it reaches peers that have data, but
+//! no leader. No message advises removing members from `--initial-cluster`.
 
 use instar_raft::awaited::{Absent, Awaited};
 use instar_raft::history;

@@ -1,5 +1,5 @@
-//! Keeps the facts of a waiting member up to date: it asks its peers and the archive, listens for
-//! callers, and watches the data directory.
+//! Keeps the facts of a waiting member up to date: it queries its peers and the archive, listens
+//! for requests from other members, and watches the data directory.
 
 use std::sync::Arc;
 use std::time::Duration;

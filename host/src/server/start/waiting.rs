@@ -1,5 +1,5 @@
-//! Decides again whenever a fact changes, and meanwhile tells peers, clients and the log whom the member
-//! waits for.
+//! Runs `decide` again whenever a fact changes. Meanwhile it reports to peers, clients and the log
+//! which members this member is waiting for.
 
 use std::sync::Arc;
 use std::time::Duration;

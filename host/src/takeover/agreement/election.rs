@@ -1,13 +1,15 @@
 //! Decides a member's next step in a take-over, from its own status and those of its peers.
 //!
-//! The members elect one of them by Raft's rules, with the positions of their etcd logs. The winner
-//! replays its log into a state. That state is like a single new entry: it ranks above every etcd
-//! log, a later winner that holds it proposes it again, and it is chosen once a quorum has accepted
-//! it in one term. A quorum is a majority of the voters in each configuration of a log.
+//! The members elect a winner by Raft's rules, comparing the last entries of their etcd logs. The winner replays
+//! its log into a state. The protocol treats that state like a single new Raft entry: a member that has accepted it
+//! is more up to date than any etcd log, a later winner that holds it proposes it again, and it is *chosen*
+//! (committed) once a quorum has accepted it in the same term. As in joint consensus, a quorum is a majority of the
+//! voters in each of the log's configurations.
 //!
 //! Invariants:
-//! - A member reports its position and votes only when it is fenced. A quorum of votes therefore
-//!   shows that etcd can commit nothing more, and that the winner has every committed entry.
+//! - A member reports its log position and votes only after it is fenced, so that etcd can no
+//!   longer run on its data. A quorum of votes therefore shows that etcd can commit nothing more,
+//!   and that the winner has every committed entry.
 //! - At most one state is ever chosen.
 //! - Safety holds with outdated statuses, because votes and accepted terms are durable facts.
 
@@ -18,14 +20,14 @@ use proto::instar::peer::{AcceptedState, TakeoverStatus as Status};
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step {
     Wait,
-    /// Replay the own log into a new state, and enter the phase `Checked`.
+    /// Replay this member's log into a new state, and enter the phase `Checked`.
     DryRun,
     Fence,
     Vote {
         term: u64,
         candidate: u64,
     },
-    /// Accept the own state: the one that is already accepted, or else the replay.
+    /// Propose and accept this member's state: the one that it has already accepted, or else its replayed log.
     Propose(AcceptedState),
     /// Copy the winner's state, and accept it.
     Fetch {
@@ -52,8 +54,8 @@ pub fn next_step(own: &Status, peers: &[Status]) -> Step {
     }
 }
 
-/// Whether a quorum that includes this member has reached its phase. The configurations of a member
-/// that has missed changes do not count, because etcd may still have a quorum.
+/// Whether a quorum that includes this member has reached this member's phase. The configurations of a member that
+/// may have missed a membership change are ignored: etcd could still have a quorum of the real voters.
 fn has_majority(own: &Status, all: &[&Status]) -> bool {
     let commit_index = all.iter().map(|member| member.commit_index).max().unwrap_or_default();
     let mut current = all.iter().filter(|member| member.config_index >= commit_index);
@@ -71,7 +73,7 @@ fn fenced_step(own: &Status, all: &[&Status], commit_index: u64) -> Step {
         let has_same = |member: &Status| accepted_term(member) == state.term;
         let is_chosen = is_quorum(&state.configs, all, has_same)
             || all.iter().any(|it| has_same(it) && it.record.as_ref().is_some_and(|r| r.is_chosen));
-        // A member that the state removes stays until the others have started, for their quorum.
+        // A member that the chosen state removes does not finish: the others may need it for their quorum.
         if is_chosen
             && state.configs.last().is_some_and(|last| last.member_ids.contains(&own.member_id))
         {
@@ -111,7 +113,7 @@ fn fenced_step(own: &Status, all: &[&Status], commit_index: u64) -> Step {
 fn best_candidate(all: &[&Status], commit_index: u64) -> Option<u64> {
     let can_win = |candidate: &&&Status| {
         let configs = proposal(candidate).configs;
-        // The votes imply this, unless the member's files were rolled back to fewer voters.
+        // Winning the votes implies this, unless the member's files were rolled back to a time with fewer voters.
         let has_committed = accepted_term(candidate) > 0 || candidate.last_index >= commit_index;
         has_committed
             && is_voter(&configs, candidate)

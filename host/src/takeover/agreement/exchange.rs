@@ -1,10 +1,11 @@
 //! Exchanges statuses with the peers during a take-over, and serves the accepted state.
 //!
-//! Every peer URL is polled. etcd does not speak the protocol, so only members that run Instar
-//! appear. One that has finished its take-over serves `Peer` instead, and is reported as running.
+//! Every peer URL is polled. etcd does not speak this protocol, so only members that run Instar respond. A member
+//! that has finished its take-over serves the `Peer` service instead, and is reported as running.
 //!
-//! A released binary takes part only with peers that report its own platform. A member therefore
-//! reports, and builds its state in, the oldest execution environment that a peer has reported.
+//! A status names a *platform*: an execution environment, and the CPU architecture where that affects results.
+//! Earlier releases ignore a peer whose platform differs from their own. A member therefore reports the oldest
+//! environment that any peer has reported, and builds its state in that environment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -124,7 +125,7 @@ impl Exchange {
         async move { drop(timeout(limits::TAKEOVER_POLL_INTERVAL, seen.changed()).await) }
     }
 
-    /// Sends the status one last time. A peer that misses it copies the state again.
+    /// Sends this member's status one last time. A peer that misses it copies the state again.
     pub async fn announce(&self) {
         let urls: Vec<String> = self.peers().into_iter().flat_map(|peer| peer.peer_urls).collect();
         let send = async |url: &String| {
@@ -206,7 +207,7 @@ impl Exchange {
                 };
                 let status = own.borrow_and_update().clone();
                 let response = self.in_time(open.exchange(status)).await?;
-                // With a stale name, another member responds. The next poll then resolves it again.
+                // A stale DNS name can lead to another member. The next poll then resolves the name again.
                 if response.peer_urls.contains(&url) {
                     client = Some(open);
                 }
@@ -305,7 +306,7 @@ fn platform(environment: Environment) -> String {
 
 /// `None` if this binary cannot build a state for that platform.
 fn environment_of(name: &str) -> Option<Environment> {
-    // No earlier release takes over.
+    // Releases before this environment cannot take over from etcd.
     Environment::ALL.into_iter().find(|it| *it >= Environment::V6 && platform(*it) == name)
 }
 

@@ -1,7 +1,7 @@
 //! Copies an accepted state between members.
 //!
-//! The state file is closed and does not change, so it is sent as it is. Unlike a snapshot, the
-//! receiver then builds neither a B-tree nor the key index, and clients wait for less.
+//! The state file is closed and does not change, so its bytes are sent as they are. With a Raft snapshot, the
+//! receiver would have to build the B-trees and the key index, and clients would wait longer.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -54,8 +54,8 @@ pub fn send(staged: &Staged) -> Result<BoxStream<'static, Result<StatePart, Stat
     Ok(parts.map(|part| part.map(|part| StatePart { part: Some(part) })).boxed())
 }
 
-/// Fails a stream once it has paused for `interval` and its sender is down, so that another member's
-/// state is copied. On a slow link, statuses queue behind the stream, so they alone prove nothing.
+/// Fails a stream once it has been silent for `interval` and its sender seems down, so that the state is copied
+/// from another member. Both are required: on a slow link, the sender's statuses queue behind the stream.
 pub fn while_sender_is_up<T>(
     parts: impl Stream<Item = Result<T, Status>> + Unpin,
     interval: Duration,

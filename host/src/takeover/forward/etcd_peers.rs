@@ -1,7 +1,7 @@
 //! Queries members that run etcd, through the HTTP endpoints that etcd serves to its peers.
 //!
-//! These need the peer certificate and no user, so they work whenever this member could have run
-//! etcd. Instar serves neither of them, and a response therefore shows that etcd runs there.
+//! The endpoints need the peer certificate and no user, so they work wherever this member could
+//! have run etcd. Instar does not serve them, so a response proves that etcd runs at that URL.
 
 use std::io;
 use std::sync::Arc;

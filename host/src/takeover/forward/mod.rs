@@ -1,9 +1,9 @@
 //! Serves the client ports during a take-over, by forwarding calls to a member that runs etcd.
 //!
-//! Invariant: a forwarded call never gets this member's identity. The connection may need this
-//! member's certificate, so every call is marked as one of a gateway, for which both etcd and Instar
-//! ignore the certificate's name. A caller that is known only by its own certificate therefore
-//! cannot be forwarded while authentication is on.
+//! Invariant: a forwarded call never runs with this member's identity. The connection may have to
+//! present this member's certificate, so every call is marked as coming from the gRPC gateway, for
+//! which both etcd and Instar ignore the certificate's name. As a result, while authentication is
+//! on, a client that authenticates only with its own certificate cannot be forwarded.
 
 mod etcd_peers;
 mod proxy;

@@ -1,6 +1,6 @@
 //! Serves one client connection of a forwarding member.
 //!
-//! Each has its own connection to the other member, so a slow client delays no other.
+//! Each client connection has its own upstream connection, so a slow client delays no other client.
 
 use std::convert::Infallible;
 use std::io;
@@ -54,8 +54,8 @@ struct Client {
 }
 
 impl Proxy {
-    /// Whether a rolling update should go on. It must if etcd has no quorum, because only the next
-    /// replacement can restore one.
+    /// Whether to report readiness, which lets a rolling update continue. The update must continue
+    /// if etcd has no quorum, because only replacing the next member can restore one.
     fn is_ready(&self) -> bool {
         let lacks_quorum = self.cluster.borrow().has_quorum == Some(false);
         !*self.stopped.borrow() && (lacks_quorum || self.upstream.borrow().is_some())

@@ -3,8 +3,8 @@
 //! The probe is a linearizable read without credentials. It shows whether the member has a quorum,
 //! and whether authentication is on.
 //!
-//! New calls move to another member as soon as a probe fails. Open calls end only once a member fails a
-//! probe while another one works, so an election ends none.
+//! New calls move to another member as soon as a probe fails. Calls in flight are ended only if their member fails
+//! a probe while another member passes one. A leader election, in which all probes fail, therefore ends no call.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -74,7 +74,7 @@ impl Upstreams {
         security: &Security,
     ) -> Result<Self, CertificateError> {
         let connector = |security: &TransportSecurity| {
-            // The allowed names describe those who connect to this member.
+            // The allowed names restrict incoming connections, so they do not apply here.
             let allowed_names = AllowedNames::default();
             Connector::new(&TransportSecurity { allowed_names, ..security.clone() }).map(Arc::new)
         };

@@ -1,7 +1,8 @@
 //! Applies etcd's write requests, and compares each revision with what a watcher of etcd has received.
 //!
-//! The WAL has no results. If a request wrongly changes nothing, that shows only at the next revision, so
-//! the requests without a revision are kept until then.
+//! The WAL holds requests but not their results. If a request wrongly changes nothing here, the
+//! mismatch appears only at the next revision. Requests that created no revision are therefore kept
+//! until then, so that the report can name the one at fault.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -28,7 +29,7 @@ pub struct Comparison {
     expected: VecDeque<Change>,
     /// The latest requests since the last revision, and what became of each.
     without_revision: VecDeque<(Write, String)>,
-    /// Until the state has reached it.
+    /// etcd's HashKV, kept until the state has reached its revision.
     hash: Option<Hash>,
 }
 
@@ -162,7 +163,7 @@ impl Comparison {
         }
     }
 
-    /// The request with which etcd has made the next revision, if it made none here.
+    /// Looks for a request that created the next revision in etcd, but no revision here.
     fn missed_write(&self) -> Option<Reply> {
         let expected = self.expected.front()?;
         let mut candidates = self.without_revision.iter();

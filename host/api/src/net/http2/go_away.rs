@@ -1,10 +1,11 @@
-//! Tells a client that its newest calls were not processed, and that it must open no further ones on
-//! this connection. The calls that have begun go on.
+//! Sends a GOAWAY frame, which tells a client that its newest calls were not processed, and that it
+//! must open no further calls on this connection. Calls that have already started continue.
 //!
-//! h2's own GOAWAY covers every stream that it has read. gRPC's C core retries a call only if a GOAWAY
-//! excludes it, so `Inspected` writes this frame between those of h2.
+//! h2's own GOAWAY reports every stream that h2 has read as possibly processed. gRPC's C core retries a call only
+//! if a GOAWAY reports it as unprocessed, so `Inspected` inserts its own frame between those of h2.
 //!
-//! Invariant: no call is admitted after the frame was requested, so the frame's promise holds.
+//! Invariant: no call is admitted after the frame was requested, so a call that it reports as
+//! unprocessed never runs.
 
 use bytes::Bytes;
 use h2::{Reason, StreamId};

@@ -1,4 +1,4 @@
-//! Decides what h2 gets to see of a request's headers.
+//! Filters a request's headers before the h2 library reads them.
 //!
 //! etcd ignores several headers that h2 checks. For example, gRPC's C core puts a list of addresses or
 //! the path of a socket in `:authority`. Such a header is replaced or left out.

@@ -1,7 +1,7 @@
 //! Decodes header blocks, and encodes fields without compression (RFC 7541). h2's own decoder is
 //! private.
 //!
-//! Invariant: after the same blocks, the table equals that of the client's encoder.
+//! Invariant: after the same header blocks, the decoder's dynamic table equals that of the client's encoder.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,7 @@
 //! Decodes HPACK's Huffman code (RFC 7541, appendix B).
 //!
-//! The code is canonical: sorted by length and then by byte, the codes count upwards. So their
-//! lengths define them. The last code, of 30 ones, stands for no byte. Its first bits pad a string.
+//! The code is canonical: sorted by length and then by byte, the codes count upwards, so their lengths alone define
+//! them. The last code (EOS, 30 one bits) stands for no byte, and a prefix of it pads a string.
 
 use std::sync::LazyLock;
 

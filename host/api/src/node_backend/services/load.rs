@@ -1,4 +1,4 @@
-//! What the Load service needs beyond the API's own counts.
+//! The data that the Load service needs in addition to the API's own request counts.
 
 use instar_node::LoadRequests;
 use instar_node::scheduler::Slot;

@@ -1,7 +1,7 @@
 //! Reads the keys under a prefix that a caller may read, at one revision.
 //!
-//! Every query carries the caller's identity, so the state machine authorises it like any Range.
-//! The caller's roles only decide which queries are sent: a mistake is a rejection, not a leak.
+//! Every query carries the caller's identity, so the state machine authorises it like any Range. The caller's roles
+//! only decide which queries are sent, so a bug here causes a rejected query and cannot leak keys.
 
 use bytes::Bytes;
 use prost::Message;

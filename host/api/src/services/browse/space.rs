@@ -1,8 +1,8 @@
-//! Load.Sizes: what takes the space under a prefix.
+//! Load.Sizes: reports what uses the space under a prefix.
 //!
-//! A scan reads the live keys. A second pass reads the `key` table, which also has their history,
-//! because no query returns all of that. History is the difference. Both passes advance in short
-//! steps, and keep only bounded summaries.
+//! A scan reads the live keys. A second pass reads the `key` table, which also holds their old
+//! revisions, because no query returns all of those. The size of the history is the difference
+//! between the two passes. Both advance in short steps, and keep only bounded summaries.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -1,6 +1,6 @@
-//! The state of a trial whose writes do not fit in memory.
+//! A temporary on-disk copy of the state, for a trial whose writes do not fit in memory.
 //!
-//! Invariant: it stays within the disk's budget, and is deleted when it is dropped.
+//! Invariant: the copy stays within the disk budget, and is deleted when it is dropped.
 
 use std::fs;
 use std::io::ErrorKind;

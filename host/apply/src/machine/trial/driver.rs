@@ -1,7 +1,7 @@
 //! Applies entries and migration steps to a private copy of a state.
 //!
-//! The copy is the state's view with the writes in memory. Work that outgrows that starts again on a copy
-//! on disk.
+//! The copy is a view of the state, with the trial's writes kept in memory. If the writes outgrow
+//! the memory limit, the work restarts on a copy on disk (`disk_copy`).
 //!
 //! Invariant: the state itself is never written.
 

@@ -2,9 +2,10 @@
 //!
 //! There are three sources:
 //! - The generated workload, on keys that the migration reaches first and last.
-//! - A sample of the stored keys, each overwritten, deleted and created with its own value. These reach
-//!   the rules for real prefixes, also in an idle cluster.
-//! - The last requests of clients. They have run before, so some are also repeated after a delete.
+//! - A sample of the stored keys, each overwritten, deleted and created again with its own value. These exercise
+//!   the state machine's rules for the prefixes in real use, even in an idle cluster.
+//! - The most recent requests of clients. Their keys exist already, so some are also repeated after
+//!   a delete, to exercise the creation of a key.
 //!
 //! Invariant: any fault fails the trial, because after `finalise` no other machine could serve the request.
 

@@ -1,8 +1,8 @@
-//! Tries a whole migration, twice.
+//! Runs a whole schema migration twice, on a private copy of the state.
 //!
-//! The first run has no requests, so that it measures the migration, and all members get the same digest.
-//! The second has requests between the steps and after them, and ends with a compaction: code that uses a
-//! new table runs nowhere else before `finalise`.
+//! The first run has no requests, so that it measures the migration alone, and all members get the
+//! same digest. The second has requests between the steps and after them, and ends with a
+//! compaction. Before `finalise`, this is the only place where code that uses a new table runs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

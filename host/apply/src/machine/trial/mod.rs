@@ -1,7 +1,7 @@
-//! Tries a state machine on a private copy of a state.
+//! A *trial* runs a state machine on a private copy of a state, and discards its writes.
 //!
-//! The dry run, the shadow run and all modes of `machine test` apply entries through a [`Trial`].
-//! `migration` tries what `finalise` leads to, under the requests of `load`.
+//! The dry run, the shadow run and all modes of `machine test` apply entries through a [`Trial`]. `migration` tries
+//! the schema migration that `finalise` would start, with the requests that `load` supplies.
 
 mod disk_copy;
 mod driver;

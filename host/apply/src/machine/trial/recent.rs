@@ -1,6 +1,6 @@
-//! The newest requests of a log, for a trial to repeat on the state after them.
+//! Keeps the most recent requests of a log, so that a trial can repeat them on the resulting state.
 //!
-//! Invariant: they depend only on the sequence of requests, so every member has the same ones.
+//! Invariant: the selection depends only on the sequence of requests, so it is the same on every member.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
-//! Finds the `i32` operands of a function that count as constants. A short bulk instruction whose
-//! length is one does not check the fuel, so this decides results and must never change.
+//! Finds the `i32` operands of a function that count as constants. A bulk instruction with a short
+//! constant length does not check the fuel, so this analysis affects results and must never change.
 //!
 //! An operand is a constant if SSA construction traces it to a single constant instruction at the
 //! moment when it is used. The algorithm is that of Braun et al., "Simple and Efficient Construction

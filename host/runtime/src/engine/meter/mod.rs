@@ -1,5 +1,5 @@
-//! Rewrites a guest to count its own fuel, by the rules in `docs/execution.md`. The engine counts
-//! nothing, so its version decides no result.
+//! Rewrites a guest to count its own fuel, by the rules in `docs/execution.md`. Wasmtime's own fuel
+//! counting is not used, so upgrading wasmtime cannot change a result.
 //!
 //! This is the last rewrite: the instructions that the earlier ones add cost fuel like the guest's
 //! own, and those that are added here are free.
@@ -7,8 +7,8 @@
 //! The *counter* holds the fuel that is left, as an `i64`. The host reads and writes it between
 //! calls and in imports. A function works on a copy in a local (`function.rs`).
 //!
-//! Invariant: the guest's own code cannot reach the counter. It is validated before anything is
-//! added, so it has no index of an added item.
+//! Invariant: the guest's own code cannot reach the counter. The guest is validated before anything
+//! is added, so it cannot refer to the index of an added item.
 
 mod component;
 mod constants;

@@ -1,4 +1,5 @@
-//! `scan` before version 3 of the interface, where three inverted ranges stand for other requests.
+//! `scan` for state machines built before version 3 of the interface. They encode three other
+//! requests, such as a checksum, as a scan whose range starts after its end.
 //!
 //! Invariant: results and fuel never change, because released logs must replay to the same digests.
 
