@@ -2,9 +2,11 @@
 //! and removes the rest record (see `records`) before the replay writes another revision.
 
 use std::cell::Cell;
+use std::pin::pin;
 use std::time::Instant;
 
 use tokio::sync::Mutex;
+use tokio::time::sleep_until;
 
 use super::records::{CHECK_VALIDITY, Records, Rest};
 use super::retry::retried;
@@ -15,6 +17,13 @@ use crate::failure::Failure;
 pub const START_OVER: &str = "start over with new data directories";
 pub const OWN_WRITES: &str = "another client wrote to the new cluster, or its leases expired";
 
+/// The hint for a new cluster that has a revision which this process has not written.
+pub fn hint_for_unknown_write() -> String {
+    format!(
+        "if a second `migrate` is running, stop one of them; otherwise {OWN_WRITES}: {START_OVER}"
+    )
+}
+
 /// Fails if the new cluster has a revision after the last that the replay can have written.
 pub fn check_not_after(records: &Records, last: i64) -> Result<(), Failure> {
     if records.revision <= last {
@@ -22,8 +31,7 @@ pub fn check_not_after(records: &Records, last: i64) -> Result<(), Failure> {
     }
     let found = records.revision;
     let message = format!("the new cluster is at revision {found}, and the replay only at {last}");
-    let hint = format!("unless a second `migrate` runs, {OWN_WRITES}: {START_OVER}");
-    Err(Failure::error(message).with_hint(hint))
+    Err(Failure::error(message).with_hint(hint_for_unknown_write()))
 }
 
 pub struct Fence<'a> {
@@ -54,6 +62,24 @@ impl<'a> Fence<'a> {
             self.check().await?;
         }
         Ok(())
+    }
+
+    /// Runs a write only while a recent check has found no promotion. A write retries for as long as the new
+    /// cluster is unreachable, and the operator may promote that cluster meanwhile.
+    pub async fn write<T>(
+        &self,
+        write: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let mut write = pin!(write);
+        loop {
+            self.before_write().await?;
+            let valid_until = self.checked.get().unwrap_or_else(Instant::now) + CHECK_VALIDITY;
+            tokio::select! {
+                biased;
+                () = sleep_until(valid_until.into()) => {}
+                written = &mut write => return written,
+            }
+        }
     }
 
     /// Call it before a write that creates a revision. `replayed` is the last revision that the new

@@ -113,8 +113,7 @@ impl<'a> LeaseMirror<'a> {
             return Ok(());
         }
         let ttl = records::granted_ttl(self.old, id).await?;
-        self.fence.before_write().await?;
-        records::grant(self.new, id, ttl.unwrap_or(FALLBACK_TTL_S)).await?;
+        self.fence.write(records::grant(self.new, id, ttl.unwrap_or(FALLBACK_TTL_S))).await?;
         self.leases.borrow_mut().entry(id).or_default().gone_after =
             ttl.is_none().then_some(revision);
         Ok(())
@@ -134,7 +133,6 @@ impl<'a> LeaseMirror<'a> {
             // The lease is no longer renewed here, so it expires. It has no keys, so that creates no revision.
             return Ok(());
         }
-        self.fence.before_write().await?;
-        records::revoke(self.new, id).await
+        self.fence.write(records::revoke(self.new, id)).await
     }
 }

@@ -16,7 +16,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use tokio::sync::{Notify, watch};
 
-use super::fence::{Fence, OWN_WRITES, START_OVER};
+use super::fence::{Fence, START_OVER, hint_for_unknown_write};
 use super::leases::LeaseMirror;
 use super::retry::{self, retried, warn};
 use super::revision::Revision;
@@ -239,9 +239,12 @@ impl<'a> Replayer<'a> {
                     vec![pb::RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
             }
         }
-        let response = rpc!(self.new, Idempotent, kv.txn(request)).map_err(|it| {
-            it.map(|why| format!("the new cluster rejected revision {next}: {why}"))
-        })?;
+        let write = async {
+            rpc!(self.new, Idempotent, kv.txn(request)).map_err(|it| {
+                it.map(|why| format!("the new cluster rejected revision {next}: {why}"))
+            })
+        };
+        let response = self.fence.write(write).await?;
         self.confirm(response.header.unwrap_or_default().revision, unconfirmed.get())
     }
 
@@ -254,8 +257,7 @@ impl<'a> Replayer<'a> {
                 "the replay had reached revision {}, and cannot continue at the new cluster's {reached}",
                 next - 1
             );
-            let hint = format!("unless a second `migrate` runs, {OWN_WRITES}: {START_OVER}");
-            return Err(Failure::error(message).with_hint(hint));
+            return Err(Failure::error(message).with_hint(hint_for_unknown_write()));
         }
         for revision in self.queue.borrow_mut().drain(..=(reached - next) as usize) {
             self.queue_bytes.update(|bytes| bytes - revision.bytes);

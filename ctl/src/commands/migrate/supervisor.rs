@@ -115,8 +115,7 @@ impl Migration<'_> {
         let mut compacted = self.compacted.lock().await;
         if let Some(revision) = comparison::compaction_after(self.old, *compacted).await? {
             let revision = revision.min(self.replayer.revision());
-            self.fence.before_write().await?;
-            comparison::compact(self.new, revision).await?;
+            self.fence.write(comparison::compact(self.new, revision)).await?;
             *compacted = revision;
         }
         Ok(())
@@ -272,12 +271,9 @@ impl Migration<'_> {
         loop {
             let synced = self.catch_up().await?;
             let _compacted = self.compacted.lock().await;
-            self.fence.before_write().await?;
-            match retried(async || {
-                comparison::compare(self.old, self.new, synced, Compaction::Repeat).await
-            })
-            .await
-            {
+            let compare =
+                async || comparison::compare(self.old, self.new, synced, Compaction::Repeat).await;
+            match self.fence.write(retried(compare)).await {
                 // A client compacted past this revision. Retry at a later one.
                 Err(failure) if failure.cause == Cause::Compacted => {}
                 Err(failure) => return Err(failure),
