@@ -249,20 +249,36 @@ impl<T: Tables> RangeQuery<'_, '_, T> {
             request::TARGET_VERSION => by_number(items, Entry::version),
             request::TARGET_CREATE => by_number(items, Entry::create_revision),
             request::TARGET_MOD => by_number(items, Entry::mod_revision),
-            request::TARGET_VALUE => {
-                let mut by_value: Vec<_> =
-                    items.iter().map(|item| (self.value(&item.entry), item.entry)).collect();
-                by_value.sort_by(|(a, _), (b, _)| if descending { b.cmp(a) } else { a.cmp(b) });
-                for (item, (_, entry)) in items.iter_mut().zip(by_value) {
-                    item.entry = entry;
-                }
-            }
+            request::TARGET_VALUE => self.sort_by_value(items, descending),
             _ => {}
         }
     }
 
-    fn value(&self, entry: &Entry) -> Vec<u8> {
-        row(self.tables, entry, |row| KeyValue::expect(row).value.to_vec())
+    /// Sorts only the items up to the limit, so that it keeps no copy of the other values.
+    fn sort_by_value(&self, items: &mut [Item], descending: bool) {
+        let order = |a: &[u8], b: &[u8]| if descending { b.cmp(a) } else { a.cmp(b) };
+        let limit = usize::try_from(self.request.limit).ok().filter(|limit| *limit > 0);
+        let limit = limit.unwrap_or(usize::MAX);
+        let mut first: Vec<(Vec<u8>, Entry)> = Vec::new();
+        // Once `first` was sorted and cut, no value from the one at its limit on can be needed.
+        let mut is_cut = false;
+        for Item { entry, .. } in &*items {
+            row(self.tables, entry, |row| {
+                let value = KeyValue::expect(row).value;
+                if !is_cut || order(value, &first[limit - 1].0).is_lt() {
+                    first.push((value.to_vec(), *entry));
+                }
+            });
+            if first.len() >= limit.saturating_mul(2) {
+                first.sort_by(|(a, _), (b, _)| order(a, b));
+                first.truncate(limit);
+                is_cut = true;
+            }
+        }
+        first.sort_by(|(a, _), (b, _)| order(a, b));
+        for (item, (_, entry)) in items.iter_mut().zip(first) {
+            item.entry = entry;
+        }
     }
 
     fn append(&self, answer: &mut impl Answer, items: &[Item]) {
