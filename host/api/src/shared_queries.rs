@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use instar_apply::{LiveQuery, LiveResult};
+use instar_apply::{Fingerprint, LiveQuery, LiveResult, SubscriptionState};
 use instar_node::scheduler::Allowance;
+use instar_node::watch::LiveState;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -45,6 +46,7 @@ impl SharedQueries {
                 query: Arc::new(query),
                 latest: watch::Sender::new(None),
                 evaluator: tokio::sync::Mutex::default(),
+                subscription: Mutex::default(),
                 all: self.clone(),
             });
             *entry = Arc::downgrade(&shared);
@@ -60,6 +62,8 @@ pub(crate) struct SharedQuery {
     /// The watcher that holds this lock runs the query after each change. When that watcher ends, the
     /// next one gets the lock.
     pub(crate) evaluator: tokio::sync::Mutex<()>,
+    /// The evaluator's subscription to the read set of the latest result.
+    pub(crate) subscription: Mutex<SubscriptionState>,
     all: Arc<SharedQueries>,
 }
 
@@ -83,5 +87,20 @@ impl Drop for SharedQuery {
         if queries.get(&name).is_some_and(|it| it.strong_count() == 0) {
             queries.remove(&name);
         }
+    }
+}
+
+/// One watcher's part in a query.
+pub(crate) struct Delivery {
+    pub(crate) shared: Arc<SharedQuery>,
+    /// The last result that the watcher's client was sent.
+    pub(crate) sent: Mutex<Option<Fingerprint>>,
+}
+
+impl LiveState for Delivery {
+    fn is_current(&self) -> bool {
+        // In this order, because the evaluator offers a result before it publishes its subscription.
+        self.shared.subscription.lock().is_unchanged()
+            && self.shared.latest.borrow().as_ref().map(|it| it.fingerprint) == *self.sent.lock()
     }
 }

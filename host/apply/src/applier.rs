@@ -337,7 +337,8 @@ impl Applier {
         !has_modules || modules.len() != self.active.modules.len()
     }
 
-    /// Wakes the module calls and live queries that depend on a committed batch.
+    /// Wakes the module calls and live queries that depend on a committed batch. This must precede the
+    /// event feed: a stream reports the feed's revision as progress if its live queries were not woken.
     fn wake_waiters(&self, all: bool, view: &View, changes: &Changes<'_>) {
         if all {
             self.outputs.waiters.reset();

@@ -84,7 +84,7 @@ pub use module::target::{ID_MARK, Target};
 pub use module::tenant_rows::{TENANT_ROWS_FULL, tenant_bytes};
 pub use module::validation::{Checked, NewSettings, check_module_settings};
 pub use module::wait::Wait;
-pub use module::waiters::{Subscription, Waiters};
+pub use module::waiters::{Subscription, SubscriptionState, Waiters};
 pub use observer::Observer;
 pub use operation_metrics::count_query;
 pub use replay::Replay;

@@ -18,7 +18,7 @@ use proto::instar::kv::KeyRange;
 use proto::instar::kv::auth_check::Right;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use super::live::{self, LiveQueries, ProgressKind};
+use super::live::{self, LiveQueries};
 use super::{interruption, mount};
 use crate::accounting::{self, Ended};
 use crate::admission;
@@ -103,7 +103,7 @@ async fn serve_requests<C: WatchBackend + ProcedureBackend>(
                 Ok(None) => is_open = false,
                 Err(status) => return Ok(Err(status)),
             },
-            _ = progress_due.tick(), if wants_progress => live.report_progress(ProgressKind::Periodic),
+            _ = progress_due.tick(), if wants_progress => stream.notify_progress(),
         }
         if !has_room {
             stream.set_unread(unread_bytes(responses));
@@ -157,7 +157,7 @@ async fn send_queued<C: WatchBackend + ProcedureBackend>(
             stream.release_compacted(id);
         }
         if let WatchMessage::Mounted { watcher, key } = &message {
-            Box::pin(live.convert(*watcher, key.clone())).await;
+            live.convert(*watcher, key.clone());
         }
         if let WatchMessage::Events { events, prev_kv, revision, .. } = &message {
             service.clients.check_events(&*service.backend, caller.connection, *revision)?;
@@ -334,7 +334,8 @@ async fn create<C: WatchBackend + ProcedureBackend>(
             let created = live.create(request, mount, principal).await;
             created.err().inspect(|status| stream.reject(status.to_string().into()))
         }
-        (Ok(_), None) => {
+        (Ok(principal), None) => {
+            live.note_watcher(principal);
             stream.create(&request);
             None
         }
@@ -384,7 +385,10 @@ async fn handle<C: WatchBackend + ProcedureBackend>(
             create(service, caller, stream, live, watch_request(request), message).await;
         }
         Some(RequestUnion::CancelRequest(cancel)) => stream.cancel(cancel.watch_id),
-        Some(RequestUnion::ProgressRequest(_)) => live.report_progress(ProgressKind::Requested),
+        Some(RequestUnion::ProgressRequest(_)) => {
+            stream.request_progress();
+            live.note_progress_request();
+        }
         // etcd ignores it too.
         None => {}
     }

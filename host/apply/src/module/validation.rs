@@ -127,7 +127,8 @@ mod tests {
     fn prefix_must_overlap_a_grant_or_lie_under_one() {
         let grants = [Bytes::from_static(b"/a/"), Bytes::from_static(b"/config/")];
         let check = |prefix: &str, whole| {
-            let needed = Prefix { setting: "rules[0]".into(), prefix: prefix.into(), whole };
+            let needed =
+                Prefix { setting: "rules[0]".into(), prefix: prefix.into(), whole, written: false };
             check_prefix("m", &needed, &grants).is_ok()
         };
         for (prefix, expected) in [

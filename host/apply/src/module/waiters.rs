@@ -8,7 +8,8 @@
 //!   `LIVE_QUERIES` bound it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use instar_env::Bug;
@@ -40,7 +41,7 @@ struct State {
     /// Rows of the host table.
     rows: Intervals<u64>,
     /// The subscriptions by the number of their call, which is its order of arrival.
-    subscribed: BTreeMap<u64, Arc<Notify>>,
+    subscribed: BTreeMap<u64, Arc<Signal>>,
     last_number: u64,
     /// The number of waiting calls of each module that has any.
     waiting: BTreeMap<String, u64>,
@@ -52,7 +53,7 @@ struct State {
 
 impl State {
     fn wake_all(&self) {
-        self.subscribed.values().for_each(|changed| changed.notify_one());
+        self.subscribed.values().for_each(|changed| changed.fire());
     }
 }
 
@@ -97,7 +98,7 @@ impl Waiters {
     }
 
     fn add(&self, state: &mut State, number: u64, reads: Arc<ReadSet>) -> Subscription<'_> {
-        let changed = Arc::new(Notify::new());
+        let changed = Arc::<Signal>::default();
         reads.keys.0.iter().for_each(|(start, end)| state.keys.insert(start, end, number));
         reads.rows.0.iter().for_each(|(start, end)| state.rows.insert(start, end, number));
         let earlier = state.subscribed.insert(number, changed.clone());
@@ -179,7 +180,7 @@ impl Waiters {
         }
         woken.sort_unstable();
         woken.dedup();
-        woken.iter().filter_map(|it| state.subscribed.get(it)).for_each(|it| it.notify_one());
+        woken.iter().filter_map(|it| state.subscribed.get(it)).for_each(|it| it.fire());
         Ok(())
     }
 }
@@ -227,13 +228,41 @@ pub struct Subscription<'a> {
     waiters: &'a Waiters,
     number: u64,
     reads: Arc<ReadSet>,
-    changed: Arc<Notify>,
+    changed: Arc<Signal>,
 }
 
 impl Subscription<'_> {
     /// Returns once something has changed since the subscription began, or since this last returned.
     pub async fn changed(&self) {
-        self.changed.notified().await;
+        self.changed.notify.notified().await;
+    }
+
+    pub fn state(&self) -> SubscriptionState {
+        SubscriptionState(Arc::downgrade(&self.changed))
+    }
+}
+
+#[derive(Default)]
+struct Signal {
+    notify: Notify,
+    has_fired: AtomicBool,
+}
+
+impl Signal {
+    fn fire(&self) {
+        self.has_fired.store(true, Ordering::SeqCst);
+        self.notify.notify_one();
+    }
+}
+
+/// Lets any thread check a subscription without waiting for its owner.
+#[derive(Default)]
+pub struct SubscriptionState(Weak<Signal>);
+
+impl SubscriptionState {
+    /// Whether the subscription still exists, and nothing has changed up to the event feed's revision.
+    pub fn is_unchanged(&self) -> bool {
+        self.0.upgrade().is_some_and(|signal| !signal.has_fired.load(Ordering::SeqCst))
     }
 }
 

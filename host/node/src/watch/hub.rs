@@ -111,7 +111,7 @@ impl Hub {
     }
 
     /// Processes queued batches that matched no watcher, and so did not wake the hub.
-    fn receive_unmatched(&self) {
+    pub(super) fn receive_unmatched(&self) {
         for _ in 0..limits::WATCH_QUIET_BATCHES {
             if !self.receive() {
                 break;
@@ -299,7 +299,8 @@ impl WatchStream<'_> {
             let was_quiet = std::mem::replace(&mut watcher.quiet, true);
             let is_up_to_date = watcher.sync_state == SyncState::Synced
                 && watcher.start_revision <= revision
-                && watcher.next <= revision + 1;
+                && watcher.next <= revision + 1
+                && !watcher.awaits_result();
             if was_quiet && is_up_to_date && stream.outbox.has_room() {
                 stream.outbox.push(WatchMessage::Progress { id: watcher.id, revision });
             }
@@ -453,6 +454,7 @@ impl State {
             stream.stalled.remove(&key);
             stream.future.remove(&(watcher.start_revision, key));
             stream.notified.remove(&key);
+            stream.live.remove(&key);
         }
     }
 
@@ -582,13 +584,16 @@ impl State {
         }
     }
 
-    fn respond_to_progress_request(&mut self, number: u64) {
+    pub(super) fn respond_to_progress_request(&mut self, number: u64) {
         let revision = self.revision;
         let Some(stream) = self.streams.get_mut(&number) else { return };
+        let awaits_result = |key| self.watchers.get(key).is_some_and(Watcher::awaits_result);
         match stream.progress_wanted {
             Some(wanted) if wanted.max(stream.reached) > revision => {
                 self.progress_wanted.push(number)
             }
+            // The stream's task tries again (`WatchStream::retry_progress`).
+            Some(_) if stream.live.iter().any(awaits_result) => {}
             Some(_) => {
                 stream.progress_wanted = None;
                 if stream.is_synced(revision) {

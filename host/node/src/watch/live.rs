@@ -1,7 +1,9 @@
 //! Delivers the results of live queries. The API evaluates a query, and the hub queues each result
 //! for the watcher like an event.
 //!
-//! Invariant: a result is never older than a progress notification that its stream has already sent.
+//! Invariants:
+//! - A progress notification is sent only while its watchers have their current results.
+//! - A result is never older than a progress notification that its stream has already sent.
 
 use std::sync::Arc;
 
@@ -10,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::hub::{Hub, State, WatchStream};
 use super::outbox::WatchMessage;
-use super::watcher::WatcherKey;
+use super::watcher::{Live, LiveState, WatcherKey};
 
 /// The stream has reported progress beyond the result's revision. The query must run again.
 #[derive(Debug)]
@@ -35,23 +37,33 @@ impl Hub {
 impl WatchStream<'_> {
     /// Makes a watcher a live query. The returned channel closes when the watcher is removed. Returns
     /// `None` if the watcher no longer exists, or is live already.
-    pub fn make_live(&self, watcher: WatcherKey) -> Option<oneshot::Receiver<()>> {
+    pub fn make_live(
+        &self,
+        watcher: WatcherKey,
+        state: Arc<dyn LiveState>,
+    ) -> Option<oneshot::Receiver<()>> {
         let State { watchers, streams, .. } = &mut *self.hub.lock();
         let (key, watcher) = (watcher, watchers.get_mut(&watcher)?);
         if !watcher.may_become_live() {
             return None;
         }
         // A live query ignores its start revision, so progress must not wait for that revision.
-        streams.get_mut(&self.number)?.future.remove(&(watcher.start_revision, key));
+        let stream = streams.get_mut(&self.number)?;
+        stream.future.remove(&(watcher.start_revision, key));
+        stream.live.insert(key);
         watcher.start_revision = 0;
-        let (sender, removed) = oneshot::channel();
-        watcher.live = Some(sender);
+        let (_exists, removed) = oneshot::channel();
+        watcher.live = Some(Box::new(Live { state, _exists }));
         Some(removed)
     }
 
-    /// Whether the watcher has requested periodic progress notifications.
-    pub fn is_notified(&self, watcher: WatcherKey) -> bool {
-        self.hub.lock().watchers.get(&watcher).is_some_and(|it| it.progress_notify)
+    /// Responds to a progress request that has waited for live queries, if they have their results now.
+    /// Returns whether the request still waits.
+    pub fn retry_progress(&self) -> bool {
+        self.hub.receive_unmatched();
+        let mut state = self.hub.lock();
+        state.respond_to_progress_request(self.number);
+        state.streams.get(&self.number).is_some_and(|it| it.progress_wanted.is_some())
     }
 
     /// Queues a result, unless the watcher no longer exists. The caller has waited for room.
@@ -78,7 +90,7 @@ impl WatchStream<'_> {
         let (id, events) = (watcher.id, Arc::from([result]));
         let message =
             WatchMessage::Events { id, revision, events, prev_kv: false, fragment: false };
-        stream.outbox.push(message);
+        stream.outbox.send(message);
         Ok(())
     }
 

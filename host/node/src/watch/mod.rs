@@ -50,4 +50,4 @@ pub use live::OutdatedResult;
 pub use outbox::{Shortcut, WatchMessage};
 pub use page_cache::{PageCache, ReadError};
 pub use previous_cache::PreviousCache;
-pub use watcher::{WatchRequest, WatcherKey};
+pub use watcher::{LiveState, WatchRequest, WatcherKey};

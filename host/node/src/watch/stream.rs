@@ -22,6 +22,8 @@ pub struct Stream {
     pub future: BTreeSet<(i64, WatcherKey)>,
     /// Watchers that requested periodic progress notifications.
     pub notified: BTreeSet<WatcherKey>,
+    /// Watchers of live queries.
+    pub live: BTreeSet<WatcherKey>,
     /// The highest revision that the client has seen in any message. Progress is never reported
     /// below it, because a client resumes after the last reported revision.
     pub reached: i64,

@@ -52,6 +52,24 @@ impl SyncState {
     }
 }
 
+/// What the hub knows of a live query's watcher.
+pub trait LiveState: Send + Sync {
+    /// Whether the outbox has got the result that holds at the event feed's revision.
+    fn is_current(&self) -> bool;
+}
+
+pub struct Live {
+    pub state: Arc<dyn LiveState>,
+    /// Dropping this stops the query's evaluations.
+    pub _exists: oneshot::Sender<()>,
+}
+
+impl Debug for Live {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Live")
+    }
+}
+
 #[derive(Debug)]
 pub struct Watcher {
     pub stream: u64,
@@ -74,8 +92,8 @@ pub struct Watcher {
     no_put: bool,
     no_delete: bool,
     pub guard: Option<Arc<dyn Debug + Send + Sync>>,
-    /// Set if it watches a live query. Dropping the sender stops the query's evaluations.
-    pub live: Option<oneshot::Sender<()>>,
+    /// Set if it watches a live query.
+    pub live: Option<Box<Live>>,
 }
 
 impl Watcher {
@@ -138,6 +156,11 @@ impl Watcher {
 
     pub fn wants(&self, event: &WatchEvent) -> bool {
         self.live.is_none() && !(if event.is_delete { self.no_delete } else { self.no_put })
+    }
+
+    /// Whether it watches a live query, and has not got that query's current result.
+    pub fn awaits_result(&self) -> bool {
+        self.live.as_ref().is_some_and(|live| !live.state.is_current())
     }
 
     /// Whether it becomes a live query if a module is mounted above its key.

@@ -296,7 +296,14 @@ async fn users_get_their_own_results(ctx: TestContext) -> Result<Verdict> {
     };
     ensure!(!bob.stream.log(has_secret), "a revoked permission was used");
     ann.is_current(&as_ann).await?;
+    // This watcher becomes a live query when its token is no longer valid.
+    root.succeeds("role grant-permission ann read /later/ --prefix").await?;
+    let early = Watcher::open(&as_ann, "/later/run?arg=[]").await?;
+    root.with_input("other\n").succeeds("user passwd ann --interactive=false").await?;
+    ensure!(as_ann.get("/p/a").await.is_err(), "the token is still valid");
+    root.succeeds("module configure probe --mount=/later/").await?;
+    early.gets("[]").await?;
     root.succeeds("user delete ann").await?;
-    ann.ends_with("permission denied").await?;
+    early.ends_with("permission denied").await?;
     Ok(Verdict::Passed)
 }

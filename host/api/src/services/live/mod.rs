@@ -12,15 +12,14 @@
 //! Invariants:
 //! - A watcher's first result is linearizable, so a client that resumes on another member never gets
 //!   an older result than it had. The start revision is ignored.
-//! - A progress notification comes after the results of all changes that were applied when it was due.
 //! - Nothing is queued for a client that does not read. That client gets the latest result later.
 
 mod watcher;
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -32,11 +31,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use self::watcher::{LiveWatcher, StreamContext};
+use self::watcher::{LiveWatcher, StreamContext, longer};
 use crate::backend::ProcedureBackend;
 use crate::context::Service;
 use crate::grpc::status::Status;
-use crate::identity::{self, Caller, Principal};
+use crate::identity::{Caller, Principal};
 use crate::limits;
 
 /// The mount whose query a request watches. `None` for an ordinary watch. A former mount counts, so
@@ -57,53 +56,28 @@ pub(super) struct LiveQueries<'a, C> {
     service: &'a Service<C>,
     caller: Caller<'a>,
     stream: &'a WatchStream<'a>,
+    /// Who has created the stream's last ordinary watcher. The token may have expired since.
+    principal: Mutex<Principal>,
     running: Mutex<Option<Running<'a, C>>>,
 }
 
 struct Running<'a, C> {
     context: Arc<StreamContext<'a, C>>,
-    progress: Arc<Progress<'a, C>>,
+    progress_requested: Arc<Notify>,
     futures: FuturesUnordered<BoxFuture<'a, ()>>,
 }
 
-/// Brings a stream's live queries up to date before the stream reports progress.
-struct Progress<'a, C> {
-    watchers: Mutex<BTreeMap<WatcherKey, Weak<LiveWatcher<'a, C>>>>,
-    /// Indexed by [`ProgressKind`].
-    due: [Notify; 2],
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ProgressKind {
-    /// The client has asked for the progress of the whole stream.
-    Requested,
-    /// For the watchers that were created with `progress_notify`.
-    Periodic,
-}
-
-impl ProgressKind {
-    fn report(self, stream: &WatchStream<'_>) {
-        match self {
-            ProgressKind::Requested => stream.request_progress(),
-            ProgressKind::Periodic => stream.notify_progress(),
-        }
-    }
-}
-
-impl<C: ProcedureBackend> Progress<'_, C> {
-    async fn run(&self, stream: &WatchStream<'_>, kind: ProgressKind) {
-        loop {
-            self.due[kind as usize].notified().await;
-            let watchers = self.watchers.lock().clone();
-            for (number, watcher) in watchers {
-                if (kind == ProgressKind::Requested || stream.is_notified(number))
-                    && let Some(watcher) = watcher.upgrade()
-                    && let Err(status) = watcher.refresh(number).await
-                {
-                    stream.end(number, status.to_string());
-                }
+/// Responds to progress requests that wait for live queries. A query may become current on another
+/// thread, without a new result that would wake this stream, so this polls.
+async fn retry_progress(stream: &WatchStream<'_>, requested: Arc<Notify>) {
+    loop {
+        requested.notified().await;
+        let mut pause = Duration::ZERO;
+        while stream.retry_progress() {
+            pause = longer(pause);
+            if timeout(pause, requested.notified()).await.is_ok() {
+                pause = Duration::ZERO;
             }
-            kind.report(stream);
         }
     }
 }
@@ -114,7 +88,13 @@ impl<'a, C: ProcedureBackend> LiveQueries<'a, C> {
         caller: Caller<'a>,
         stream: &'a WatchStream<'a>,
     ) -> Self {
-        LiveQueries { service, caller, stream, running: Mutex::default() }
+        LiveQueries {
+            service,
+            caller,
+            stream,
+            principal: Mutex::default(),
+            running: Mutex::default(),
+        }
     }
 
     /// Runs the live queries, and never returns. Poll this after the stream's other work, which may
@@ -130,12 +110,16 @@ impl<'a, C: ProcedureBackend> LiveQueries<'a, C> {
         .await
     }
 
-    /// Reports the stream's progress, once its live queries have delivered their current results.
-    pub(super) fn report_progress(&self, kind: ProgressKind) {
-        match &*self.running.lock() {
-            Some(running) => running.progress.due[kind as usize].notify_one(),
-            None => kind.report(self.stream),
+    /// Call it after each progress request.
+    pub(super) fn note_progress_request(&self) {
+        if let Some(running) = &*self.running.lock() {
+            running.progress_requested.notify_one();
         }
+    }
+
+    /// Call it for each ordinary watcher, which may become a live query later.
+    pub(super) fn note_watcher(&self, principal: Principal) {
+        *self.principal.lock() = principal;
     }
 
     /// Creates the watcher of a live query.
@@ -164,44 +148,38 @@ impl<'a, C: ProcedureBackend> LiveQueries<'a, C> {
     }
 
     /// Makes an ordinary watcher a live query, because a module was mounted above its key.
-    pub(super) async fn convert(&self, number: WatcherKey, key: Bytes) {
+    pub(super) fn convert(&self, number: WatcherKey, key: Bytes) {
         let Some(mount) = self.service.backend.mount_of(&key) else { return };
         let context = self.with_running(|running| running.context.clone());
-        let principal = identity::principal(self.service, self.caller).await;
-        match principal.and_then(|principal| LiveWatcher::new(context, &key, mount, principal)) {
+        let principal = self.principal.lock().clone();
+        match LiveWatcher::new(context, &key, mount, principal) {
             Ok(watcher) => self.start(number, watcher, None),
             Err(status) => self.stream.end(number, status.to_string()),
         }
     }
 
     fn start(&self, number: WatcherKey, watcher: LiveWatcher<'a, C>, first: Option<Evaluation>) {
-        let Some(removed) = self.stream.make_live(number) else { return };
-        let (stream, watcher) = (self.stream, Arc::new(watcher));
-        self.with_running(|running| {
-            let progress = running.progress.clone();
-            progress.watchers.lock().insert(number, Arc::downgrade(&watcher));
-            running.futures.push(Box::pin(async move {
-                tokio::select! {
-                    biased;
-                    _ = removed => {}
-                    Err(status) = watcher.run(number, first) => stream.end(number, status.to_string()),
-                }
-                progress.watchers.lock().remove(&number);
-            }));
-        });
+        let stream = self.stream;
+        let Some(removed) = stream.make_live(number, watcher.delivery.clone()) else { return };
+        let run = async move {
+            tokio::select! {
+                biased;
+                _ = removed => {}
+                Err(status) = watcher.run(number, first) => stream.end(number, status.to_string()),
+            }
+        };
+        self.with_running(|running| running.futures.push(run.boxed()));
+        // A request from before the first live query may now wait for that query.
+        self.note_progress_request();
     }
 
     fn with_running<T>(&self, work: impl FnOnce(&mut Running<'a, C>) -> T) -> T {
         let LiveQueries { service, caller, stream, .. } = *self;
         work(self.running.lock().get_or_insert_with(|| {
-            let progress =
-                Arc::new(Progress { watchers: Mutex::default(), due: Default::default() });
-            let futures = [ProgressKind::Requested, ProgressKind::Periodic].map(|kind| {
-                let progress = progress.clone();
-                async move { progress.run(stream, kind).await }.boxed()
-            });
+            let progress_requested = Arc::<Notify>::default();
+            let retry = retry_progress(stream, progress_requested.clone()).boxed();
             let context = Arc::new(StreamContext::new(service, caller, stream));
-            Running { context, progress, futures: futures.into_iter().collect() }
+            Running { context, progress_requested, futures: [retry].into_iter().collect() }
         }))
     }
 }

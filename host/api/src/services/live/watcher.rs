@@ -12,13 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use instar_apply::{Evaluation, Fingerprint, Mount, ReadSet, Subscription};
+use instar_apply::{Evaluation, Mount, ReadSet, Subscription};
 use instar_config::logging;
 use instar_metrics::metrics;
 use instar_node::load::{Account, Stage};
 use instar_node::scheduler::{Allowance, Permit, Work};
 use instar_node::watch::{WatchStream, WatcherKey};
-use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell, Semaphore};
 use tokio::time::{sleep, timeout};
 
@@ -28,7 +27,7 @@ use crate::context::Service;
 use crate::grpc::status::{Code, Status};
 use crate::identity::{Caller, Principal};
 use crate::services::mount;
-use crate::shared_queries::SharedQuery;
+use crate::shared_queries::{Delivery, SharedQuery};
 use crate::{accounting, limits};
 
 /// What the live queries of one stream have in common.
@@ -83,14 +82,24 @@ fn too_many(holder: &str) -> Status {
     Status::new(Code::ResourceExhausted, message)
 }
 
+/// The next pause of a backoff.
+pub(super) fn longer(pause: Duration) -> Duration {
+    (2 * pause).clamp(limits::LIVE_QUERY_FIRST_PAUSE, limits::LIVE_QUERY_CLOCK_INTERVAL)
+}
+
+/// One step by which a query has grown, in units of `LIVE_QUERY_BYTES`.
+struct Growth {
+    from: usize,
+    to: usize,
+    _permits: Vec<Permit>,
+}
+
 pub(super) struct LiveWatcher<'a, C> {
     context: Arc<StreamContext<'a, C>>,
-    shared: Arc<SharedQuery>,
+    pub(super) delivery: Arc<Delivery>,
     principal: Principal,
     /// Set once this member has applied every write that was acknowledged before the watcher existed.
     is_caught_up: OnceCell<()>,
-    /// The last result that the client was sent.
-    sent: Mutex<Option<Fingerprint>>,
     _permits: [Permit; 2],
 }
 
@@ -111,13 +120,17 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
         let _permits = context.admit(1 + key.len() / limits::LIVE_QUERY_BYTES)?;
         let shared = context.service.live_queries.join(query);
         metrics().watches.live_queries.inc();
-        let (is_caught_up, sent) = Default::default();
-        Ok(LiveWatcher { context, shared, principal, is_caught_up, sent, _permits })
+        let delivery = Arc::new(Delivery { shared, sent: None.into() });
+        Ok(LiveWatcher { context, delivery, principal, is_caught_up: OnceCell::new(), _permits })
+    }
+
+    fn shared(&self) -> &SharedQuery {
+        &self.delivery.shared
     }
 
     /// The watched key without its argument.
     pub(super) fn name(&self) -> Bytes {
-        self.shared.query.name()
+        self.shared().query.name()
     }
 
     /// Delivers results until the watch must end. `first` is this watcher's own evaluation, if it has
@@ -132,20 +145,20 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
             None => self.evaluate().await?,
         };
         let evaluate = async {
-            let (_evaluator, last) = match self.shared.evaluator.try_lock() {
+            let (_evaluator, last) = match self.shared().evaluator.try_lock() {
                 Ok(evaluator) => (evaluator, first),
                 Err(_) => {
                     drop(first);
-                    (self.shared.evaluator.lock().await, self.evaluate().await?)
+                    (self.shared().evaluator.lock().await, self.evaluate().await?)
                 }
             };
             Box::pin(self.evaluate_changes(last)).await
         };
         let deliver = async {
-            let mut latest = self.shared.latest.subscribe();
+            let mut latest = self.shared().latest.subscribe();
             loop {
                 self.deliver(number).await?;
-                // Cannot fail, because `self.shared` has the sender.
+                // Cannot fail, because the shared query has the sender.
                 let _ = latest.changed().await;
             }
         };
@@ -154,12 +167,6 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
             ended = evaluate => ended,
             ended = deliver => ended,
         }
-    }
-
-    /// Runs the query now, and delivers the result if it is new.
-    pub(super) async fn refresh(&self, number: WatcherKey) -> Result<(), Status> {
-        self.evaluate().await?;
-        self.deliver(number).await
     }
 
     /// Queues the query's latest result, unless the client already has the same one.
@@ -171,12 +178,13 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
                 room.notified().await;
             }
             drop(turn);
-            let latest = self.shared.latest.borrow().clone();
-            let Some(new) = latest.filter(|it| Some(it.fingerprint) != *self.sent.lock()) else {
+            let latest = self.shared().latest.borrow().clone();
+            let Some(new) = latest.filter(|it| Some(it.fingerprint) != *self.delivery.sent.lock())
+            else {
                 return Ok(());
             };
             if stream.send_result(number, new.event).is_ok() {
-                *self.sent.lock() = Some(new.fingerprint);
+                *self.delivery.sent.lock() = Some(new.fingerprint);
                 return Ok(());
             }
             self.evaluate().await?;
@@ -186,9 +194,10 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
     /// The evaluator's work: runs the query whenever something that it has read changes.
     async fn evaluate_changes(&self, mut last: Evaluation) -> Result<Infallible, Status> {
         let backend = &*self.context.service.backend;
-        let mut covering = None;
+        let (mut covering, mut size) = (None, Vec::new());
+        let mut pause = Duration::ZERO;
         loop {
-            let _permits = self.admit_size(&last)?;
+            self.admit_size(&last, &mut size)?;
             let (subscription, is_current) = match covering {
                 Some(subscription) => (subscription, true),
                 None => {
@@ -197,8 +206,14 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
                 }
             };
             if is_current {
+                *self.shared().subscription.lock() = subscription.state();
                 self.outdated(&last, &subscription).await;
             }
+            // A query whose read set moves with the time is never current while entries are applied,
+            // and must not run without a pause.
+            let has_waited_in_vain = !is_current
+                && (pause.is_zero() || timeout(pause, subscription.changed()).await.is_err());
+            pause = if has_waited_in_vain { longer(pause) } else { Duration::ZERO };
             // While the query waits for its turn, the apply thread need not notify it again.
             drop(subscription);
             let (next, subscription) = Box::pin(self.evaluate_after(Some(&last.reads))).await?;
@@ -213,7 +228,8 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
         let is_quiet =
             timeout(limits::LIVE_QUERY_CLOCK_INTERVAL, subscription.changed()).await.is_err();
         if is_quiet && !last.has_read_clock && !Box::pin(self.depends_on_time(last)).await {
-            subscription.changed().await;
+            // Both outcomes lead to another evaluation.
+            let _ = timeout(limits::LIVE_QUERY_IDLE_INTERVAL, subscription.changed()).await;
         }
     }
 
@@ -222,29 +238,38 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
     async fn depends_on_time(&self, last: &Evaluation) -> bool {
         let _turn = self.context.evaluations.acquire().await;
         let later = self.attempt(limits::LIVE_QUERY_TIME_AHEAD).await;
-        !matches!(later, Ok(Some(later)) if later.result.fingerprint == last.result.fingerprint)
+        let is_same = |later: &Evaluation| {
+            later.result.fingerprint == last.result.fingerprint && later.reads == last.reads
+        };
+        !matches!(later, Ok(Some(later)) if is_same(&later))
     }
 
     /// Fails if this watcher would be the query's evaluator, and has no room for the query's size.
     pub(super) fn check_size(&self, first: &Evaluation) -> Result<(), Status> {
-        if self.shared.evaluator.try_lock().is_ok() {
-            self.admit_size(first).map(drop)
+        if self.shared().evaluator.try_lock().is_ok() {
+            self.admit_size(first, &mut Vec::new())
         } else {
             Ok(())
         }
     }
 
-    /// Counts a large result or read set as further live queries, and as watchers of the tenant.
-    fn admit_size(&self, last: &Evaluation) -> Result<Vec<Permit>, Status> {
-        let further = (last.result.event.bytes() + last.reads.bytes()) / limits::LIVE_QUERY_BYTES;
-        if further == 0 {
-            return Ok(Vec::new());
+    /// Counts a large result or read set as further live queries, and as watchers of the tenant. Only
+    /// growth can fail, so the load of other streams ends no query.
+    fn admit_size(&self, last: &Evaluation, held: &mut Vec<Growth>) -> Result<(), Status> {
+        let wanted = (last.result.event.bytes() + last.reads.bytes()) / limits::LIVE_QUERY_BYTES;
+        while held.last().is_some_and(|growth| growth.from >= wanted) {
+            held.pop();
         }
-        let mut permits = Vec::from(self.context.admit(further)?);
-        if let Some(tenant) = self.principal.kind.tenant() {
-            permits.push(tenant.watch_more(further).ok_or_else(|| too_many("this tenant"))?);
+        let from = held.last().map_or(0, |growth| growth.to);
+        if wanted > from {
+            let mut permits = Vec::from(self.context.admit(wanted - from)?);
+            if let Some(tenant) = self.principal.kind.tenant() {
+                let permit = tenant.watch_more(wanted - from);
+                permits.push(permit.ok_or_else(|| too_many("this tenant"))?);
+            }
+            held.push(Growth { from, to: wanted, _permits: permits });
         }
-        Ok(permits)
+        Ok(())
     }
 
     /// Runs the query, and offers the result to all of its watchers.
@@ -266,7 +291,7 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
                     let _turn = self.context.evaluations.acquire().await;
                     let subscription = reads.map(|it| backend.waiters().subscribe_to(it.clone()));
                     if let Some(evaluation) = self.attempt(Duration::ZERO).await? {
-                        self.shared.offer(&evaluation.result);
+                        self.shared().offer(&evaluation.result);
                         return Ok((evaluation, subscription));
                     }
                 }
@@ -278,7 +303,7 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
 
     /// Returns `None` if a later attempt may succeed.
     async fn attempt(&self, ahead: Duration) -> Result<Option<Evaluation>, Status> {
-        let (service, query) = (self.context.service, &self.shared.query);
+        let (service, query) = (self.context.service, &self.shared().query);
         let account = Account::default();
         account.notes().user = self.principal.name();
         let caller = self.context.caller.with_account(&account);
