@@ -172,6 +172,21 @@ fn track_record_names_existing_tests() {
     expect_none("the track record names tests that do not exist", &missing);
 }
 
+#[test]
+fn guarantees_name_existing_tests() {
+    let page = fs::read_to_string(root().join("docs/guarantees.md")).expect("the page");
+    let cells = page.lines().filter_map(|row| row.strip_suffix(" |")?.rsplit('|').next());
+    let names = Vec::from_iter(cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)));
+    assert!(names.len() > 20, "{names:?}");
+    let sources = sources();
+    let exists = |name: &&str| {
+        let definition = format!("fn {}(", name.rsplit("::").next().unwrap_or(name));
+        sources.iter().any(|source| source.text.contains(&definition))
+    };
+    let missing = Vec::from_iter(names.into_iter().filter(|name| !exists(name)).map(str::to_owned));
+    expect_none("docs/guarantees.md names tests that do not exist", &missing);
+}
+
 /// Operators search the index for the text that they see. A quote must fit one line of the source.
 #[test]
 fn troubleshooting_quotes_existing_messages() {
@@ -446,6 +461,7 @@ fn manifests_name_existing_flags_and_metrics() {
         "compose/grafana/dashboards/instar.json",
         "compose/alerts.yaml",
         "docs/overload.md",
+        "docs/monitoring.md",
     ] {
         let unknown = deployment::unknown_metrics(&text(path), metrics);
         assert!(unknown.is_empty(), "{path}: {unknown:?}");

@@ -14,8 +14,8 @@ const RECIPE: [&str; 3] = ["xtask/src/aarch64.rs", "xtask/src/setup.rs", "xtask/
 /// These only record and present results.
 const REPORTING: [&str; 4] = [
     "xtask/src/archive.md",
+    "xtask/src/notes.rs",
     "xtask/src/release/journal.rs",
-    "xtask/src/release/notes.rs",
     "xtask/src/release/table.rs",
 ];
 /// The binaries contain only compiled code from these directories. Others have sources that

@@ -4,6 +4,7 @@
 
 mod aarch64;
 mod alerts;
+mod benchmark;
 mod cluster;
 mod compat;
 mod console;
@@ -21,6 +22,7 @@ mod library;
 mod licenses;
 mod lints;
 mod manifests;
+mod notes;
 mod priority;
 mod pulley;
 mod python;
@@ -86,7 +88,7 @@ fn main() -> ExitCode {
         Some("cluster") => setup::build_quick_server().and_then(|server| cluster::run(&server)),
         Some("test") => test::run(&rest),
         Some("compat") => compat::run(&rest),
-        Some("bench") => bench(&rest),
+        Some("bench") => benchmark::run(&rest),
         Some("console") => console::run(&rest),
         Some("machines") => machines(),
         Some("container") => container::run(&rest),
@@ -120,25 +122,4 @@ fn machines() -> Result<(), String> {
     setup::build_for_tests(&["--bin", "machines"])?;
     let mut write = Command::new(setup::test_directory().join("machines"));
     setup::run(write.arg(setup::target_directory().join("machines")))
-}
-
-fn bench(options: &[String]) -> Result<(), String> {
-    let has = |name: &str| options.iter().any(|option| option.split('=').next() == Some(name));
-    if has("--pgo") && has("--instar") {
-        return Err("--pgo builds the server to measure; it cannot be used with --instar".into());
-    }
-    let mut bench = Command::new(setup::build_bench()?);
-    let measures = !has("--help") && !has("--list");
-    if measures && has("--pgo") {
-        let directory = dist::build()?.directory;
-        bench.arg("--instar").arg(directory.join("instar"));
-        bench.arg("--instarctl").arg(directory.join("instarctl"));
-    } else if measures {
-        // It installs the standard modules.
-        setup::build_release(&["instarctl"])?;
-        if !has("--instar") {
-            bench.arg("--instar").arg(setup::build_server()?);
-        }
-    }
-    setup::run(bench.args(options.iter().filter(|option| *option != "--pgo")))
 }

@@ -6,7 +6,6 @@
 
 mod journal;
 mod keys;
-mod notes;
 mod steps;
 mod table;
 

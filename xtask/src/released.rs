@@ -52,12 +52,29 @@ pub fn programs(wanted: Option<&str>) -> Result<PathBuf, String> {
     eprintln!("building the released commit {commit}; this is done once");
     let work = cache.with_extension("work");
     unpack(commit, &work)?;
-    compile(&work).map_err(|error| format!("the released commit did not build: {error}"))?;
+    let mut options = Vec::from(PROFILE.map(|setting| format!("--config=profile.dev.{setting}")));
+    options.extend(GUESTS.map(|package| format!("--package={package}")));
+    compile(&work, &options)?;
     let collected = work.join("collected");
     collect(&work, &collected)?;
     fs::rename(&collected, &cache).map_err(at(&collected))?;
     fs::remove_dir_all(&work).map_err(at(&work))?;
     Ok(cache)
+}
+
+/// Returns the newest release's server, built with its own `release` profile, and builds it if needed.
+pub fn optimised_server() -> Result<PathBuf, String> {
+    let commit = find(None)?;
+    let server = setup::target_directory().join("released").join(format!("{commit}-optimised"));
+    if !server.is_file() {
+        eprintln!("building the released commit {commit} with optimisations; this is done once");
+        let work = server.with_extension("work");
+        unpack(commit, &work)?;
+        compile(&work, &["--release".to_owned(), "--bin=instar".to_owned()])?;
+        fs::rename(work.join("target/release/instar"), &server).map_err(at(&server))?;
+        fs::remove_dir_all(&work).map_err(at(&work))?;
+    }
+    Ok(server)
 }
 
 fn unpack(commit: &str, work: &Path) -> Result<(), String> {
@@ -79,7 +96,7 @@ fn unpack(commit: &str, work: &Path) -> Result<(), String> {
     setup::run(Command::new("tar").arg("-xf").arg(&archive).current_dir(work))
 }
 
-fn compile(work: &Path) -> Result<(), String> {
+fn compile(work: &Path, options: &[String]) -> Result<(), String> {
     // Use cargo from `PATH` with a clean environment, so that rustup picks the commit's toolchain.
     let mut build = Command::new("cargo");
     for (name, _) in std::env::vars_os() {
@@ -89,9 +106,9 @@ fn compile(work: &Path) -> Result<(), String> {
         }
     }
     build.args(["build", "--quiet", "--locked", "--target-dir", "target"]);
-    build.args(PROFILE.map(|setting| format!("--config=profile.dev.{setting}")));
-    build.args(["host", "ctl"].iter().chain(&GUESTS).flat_map(|package| ["--package", package]));
+    build.args(["--package=host", "--package=ctl"]).args(options);
     setup::run(build.current_dir(work))
+        .map_err(|error| format!("the released commit did not build: {error}"))
 }
 
 fn collect(work: &Path, into: &Path) -> Result<(), String> {

@@ -297,7 +297,6 @@ impl Applier {
         let is_reconfigured =
             switch.is_some() || modules.as_ref().is_some_and(|new| self.differs(new, has_modules));
         self.activate(switch, modules)?;
-
         let changes = Changes { rows: &rows, events: events.as_deref(), outcomes: &outcomes };
         self.wake_waiters(is_reconfigured, &view, &changes);
         operation_metrics::applied(&commands, &outcomes, keys);

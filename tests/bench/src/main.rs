@@ -12,6 +12,7 @@ mod floor;
 mod generator;
 mod grpc;
 mod host_info;
+mod losses;
 mod message;
 mod meter;
 mod options;
@@ -59,6 +60,10 @@ fn run(options: &Options) -> Result<bool> {
     }
     let program = std::env::current_exe().context("cannot locate this binary")?;
     let subjects = subjects(options, &program)?;
+    let read = |path: &PathBuf| {
+        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    };
+    let accepted_losses = options.accepted_losses.as_ref().map(read).transpose()?;
     let parent = options.data_dir.clone();
     let parent = parent.unwrap_or_else(|| program.with_file_name("../bench-data"));
     let create = || {
@@ -78,6 +83,9 @@ fn run(options: &Options) -> Result<bool> {
         println!("{machine}\n\n{}", report::tables(&comparisons));
     } else {
         println!("{}", report::tables(&comparisons));
+    }
+    if let Some(accepted) = accepted_losses {
+        return Ok(all_pass(&losses::evaluate(&comparisons, &accepted), ["passed", "FAILED"]));
     }
     let is_complete = comparisons.iter().flat_map(|it| &it.subjects).all(|it| it.errors.is_empty());
     Ok(is_complete && (!options.check || targets_met(options, &comparisons)))
@@ -141,9 +149,14 @@ fn measure_all(options: &Options, all: &[Subject], directory: &Path) -> Result<V
         }
         let tls = (workload.has_tls() && !options.plaintext).then_some(certificates);
         let blank = |subject: &Subject| Runs { label: subject.label, ..Runs::default() };
-        let mut results: Vec<Runs> = subjects.iter().map(blank).collect();
-        for run in 1..=options.runs_of(workload) {
-            for (subject, runs) in subjects.iter().zip(&mut results) {
+        let mut comparison =
+            Comparison { members, workload, subjects: subjects.iter().map(blank).collect() };
+        let mut run = 0;
+        while run < options.runs_of(workload)
+            || options.accepted_losses.is_some() && losses::needs_another_run(&comparison, run)
+        {
+            run += 1;
+            for (subject, runs) in subjects.iter().zip(&mut comparison.subjects) {
                 let place = format!("{members} member(s), {}, {}", workload.name, subject.label);
                 let (setup, started_at) =
                     (Setup { subject, members, config, directory, tls }, Instant::now());
@@ -161,22 +174,26 @@ fn measure_all(options: &Options, all: &[Subject], directory: &Path) -> Result<V
                 }
             }
         }
-        comparisons.push(Comparison { members, workload, subjects: results });
+        comparisons.push(comparison);
     }
     Ok(comparisons)
 }
 
-/// Prints the verdicts to stderr, apart from the tables. Returns true if there is at least one and
-/// all passed.
 fn targets_met(options: &Options, comparisons: &[Comparison]) -> bool {
     let verdicts = targets::evaluate(comparisons, options.against.is_some());
-    for (is_met, text) in &verdicts {
-        eprintln!("{}: {text}", if *is_met { "met" } else { "MISSED" });
-    }
     if verdicts.is_empty() {
         eprintln!("none of the measured workloads has a target");
     }
-    !verdicts.is_empty() && verdicts.iter().all(|(is_met, _)| *is_met)
+    all_pass(&verdicts, ["met", "MISSED"])
+}
+
+/// Prints the verdicts to stderr, apart from the tables. Returns true if there is at least one and
+/// all passed.
+fn all_pass(verdicts: &[(bool, String)], [passed, failed]: [&str; 2]) -> bool {
+    for (has_passed, text) in verdicts {
+        eprintln!("{}: {text}", if *has_passed { passed } else { failed });
+    }
+    !verdicts.is_empty() && verdicts.iter().all(|(has_passed, _)| *has_passed)
 }
 
 #[cfg(test)]

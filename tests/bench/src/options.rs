@@ -13,7 +13,7 @@ use crate::workload::{DEFAULT_WORKLOADS, Shape, WORKLOADS, Workload};
 const RUNS_WITH_TARGET: usize = 3;
 
 const PGO_HELP: &str = "`cargo xtask bench` measures the release build, or with --pgo the \
-    profile-guided build.";
+    profile-guided build. With --previous, it fails if that build is worse than the last release.";
 
 /// Benchmarks Instar against etcd on this host and prints the ratios of their results.
 #[derive(Parser, Debug)]
@@ -50,6 +50,10 @@ pub struct Options {
     /// Compare with this Instar binary instead of etcd
     #[arg(long, value_name = "PATH")]
     pub against: Option<PathBuf>,
+    /// With --against: exit with 1 if a cost is over 10 % higher than the other binary's in each of
+    /// five runs, unless this file names the workload in backticks
+    #[arg(long, value_name = "PATH", requires = "against", conflicts_with_all = ["check", "busy_host"])]
+    pub accepted_losses: Option<PathBuf>,
     /// The etcd binary [default: built from tests/etcd]
     #[arg(long, value_name = "PATH")]
     pub etcd: Option<PathBuf>,
@@ -166,7 +170,11 @@ impl Options {
     pub fn runs_of(&self, workload: &Workload) -> usize {
         let is_short = !workload.is_scenario() || workload.shape == Shape::Tools;
         let is_repeated = !self.quick && is_short && has_targets(workload);
-        self.runs.unwrap_or(if is_repeated { RUNS_WITH_TARGET } else { 1 })
+        self.runs.unwrap_or(if is_repeated && self.accepted_losses.is_none() {
+            RUNS_WITH_TARGET
+        } else {
+            1
+        })
     }
 
     pub fn config(&self) -> Config {

@@ -31,15 +31,15 @@ pub struct Runs {
 
 /// A figure over the runs that have it.
 #[derive(Clone, Copy, Debug)]
-struct Spread {
+pub struct Spread {
     runs: usize,
-    least: f64,
+    pub least: f64,
     median: f64,
-    most: f64,
+    pub most: f64,
 }
 
 impl Runs {
-    fn spread(&self, figure: &str) -> Option<Spread> {
+    pub fn spread(&self, figure: &str) -> Option<Spread> {
         let mut values: Vec<f64> = self.samples.iter().filter_map(|it| it.get(figure)).collect();
         values.sort_by(f64::total_cmp);
         let (runs, least, most) = (values.len(), *values.first()?, *values.last()?);

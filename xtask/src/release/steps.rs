@@ -5,12 +5,11 @@
 
 use std::process::Command;
 
-use super::notes;
 use crate::dist::{self, Archive, VERSION};
 use crate::inputs::Inputs::{self, All, Cases, Code, Reference};
 use crate::skip::{self, skip};
 use crate::test::steps::{STEPS, memory};
-use crate::{aarch64, console, e2e, go, manifests, setup, shipped, sim};
+use crate::{aarch64, console, e2e, go, manifests, notes, setup, shipped, sim};
 
 const SEED_GROUPS: u64 = 10;
 const SEEDS_PER_GROUP: u64 = 100;
@@ -34,7 +33,7 @@ const REPLACED: [(&str, &str); 12] = [
 const SUITES: [(&str, &[&str]); 8] = [
     ("console/", &["console"]),
     ("host/", &["crashes", "fuel", "pulley"]),
-    ("tests/bench/", &["dist-bench", "dist-memory", "dist-e2e-slow"]),
+    ("tests/bench/", &["bench-previous", "dist-bench", "dist-memory", "dist-e2e-slow"]),
     ("tests/fuzz/", &["fuzz"]),
     ("tests/kubeadm/", &["kubeadm"]),
     ("tests/kubernetes-suites/", &["k8s-suites"]),
@@ -134,6 +133,9 @@ pub fn all() -> Result<Vec<Step>, String> {
         step("notes", All, Subject::File(notes::FILE), notes::write),
         step("dist-memory", Code, native, || memory(&Archive::NATIVE.binaries())),
         step("dist-bench", Code, native, benchmark),
+        step("bench-previous", Code, Subject::Sources, || {
+            crate::benchmark::run(&["--previous", "--all", "--quick"].map(str::to_owned))
+        }),
     ];
     let mut steps = Vec::from(first.map(|it| it.in_turn(Turn::First)));
     steps.extend(end_to_end());

@@ -2,6 +2,7 @@
 //! restart at any point, many times a second.
 
 mod component_gc;
+mod costs;
 mod deferred_reads;
 mod disk_faults;
 mod environments;

@@ -1,10 +1,13 @@
 //! The `live` workloads: live queries of the standard module `counter`. Each is compared with the same
 //! server and module, but with ordinary watches or none.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use tokio::time::timeout;
 
 use super::calls::{self, Action, SETTLE_TIME, Target};
 use super::module_setup::{self, COUNTER_KEY, COUNTER_PREFIX};
@@ -21,6 +24,7 @@ use crate::options::Config;
 const MOUNT: &str = "/rpc/counter/";
 /// The live queries of `live-idle`.
 const IDLE_QUERIES: u64 = 10_000;
+const FIRST_RESULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LiveLoad {
@@ -41,6 +45,11 @@ pub async fn run(
 ) -> Result<Sample> {
     module_setup::install(&config.instarctl, cluster.leader(), ("counter", COUNTER_PREFIX), "")?;
     module_setup::mount(&config.instarctl, cluster.leader(), "counter", MOUNT)?;
+    // An earlier release accepts the watch, and delivers nothing.
+    let mut probe = message::open_watch(&cluster.connect().await?, query_of(COUNTER_KEY)).await?;
+    let first = timeout(FIRST_RESULT_TIMEOUT, probe.next::<WatchResponse>()).await;
+    first.context("the server has no live queries")??;
+    drop(probe);
     match load {
         LiveLoad::Latency => deliveries(cluster, config, Group::ONE, 100, is_live).await,
         LiveLoad::Fanout => deliveries(cluster, config, THOUSAND, 20, is_live).await,

@@ -23,6 +23,12 @@ pub fn write() -> Result<(), String> {
     dist::write(&dist::directory().join(FILE), &notes)
 }
 
+/// This version's section of the changelog.
+pub fn changes() -> Result<String, String> {
+    let path = setup::workspace().join(CHANGELOG);
+    section(CHANGELOG, &fs::read_to_string(&path).map_err(at(&path))?, &format!("## {VERSION}"))
+}
+
 fn previous<'l>(list: &'l str, version: &str) -> Option<&'l str> {
     let releases = list.lines().filter(|line| !line.starts_with('#'));
     releases.filter_map(|line| line.split([' ', ',']).nth(2)).rfind(|it| *it != version)
