@@ -556,6 +556,8 @@ impl State {
         let from = self.revision + 1 + i64::from(Bug::WatchGapSkipsRevision.is_planted());
         let mut behind = Vec::new();
         for (key, watcher) in self.watchers.iter_mut().filter(synced) {
+            // A live query needs no stored event, and must not end because one is compacted.
+            let from = if watcher.live.is_some() { revision + 1 } else { from };
             watcher.advance_to(watcher.next.max(from));
             if watcher.next <= revision {
                 behind.push(*key);

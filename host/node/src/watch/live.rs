@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::hub::{Hub, State, WatchStream};
 use super::outbox::WatchMessage;
-use super::watcher::{Live, LiveState, WatcherKey};
+use super::watcher::{Live, LiveState, SyncState, WatcherKey};
 
 /// The stream has reported progress beyond the result's revision. The query must run again.
 #[derive(Debug)]
@@ -42,16 +42,19 @@ impl WatchStream<'_> {
         watcher: WatcherKey,
         state: Arc<dyn LiveState>,
     ) -> Option<oneshot::Receiver<()>> {
-        let State { watchers, streams, .. } = &mut *self.hub.lock();
-        let (key, watcher) = (watcher, watchers.get_mut(&watcher)?);
-        if !watcher.may_become_live() {
+        let (key, mut hub) = (watcher, self.hub.lock());
+        if !hub.watchers.get(&key)?.may_become_live() {
             return None;
         }
+        // It no longer needs the events that it has missed.
+        hub.set_sync_state(key, SyncState::Synced);
+        let State { watchers, streams, .. } = &mut *hub;
+        let watcher = watchers.get_mut(&key)?;
         // A live query ignores its start revision, so progress must not wait for that revision.
         let stream = streams.get_mut(&self.number)?;
         stream.future.remove(&(watcher.start_revision, key));
         stream.live.insert(key);
-        watcher.start_revision = 0;
+        (watcher.start_revision, watcher.next) = (0, 0);
         let (_exists, removed) = oneshot::channel();
         watcher.live = Some(Box::new(Live { state, _exists }));
         Some(removed)

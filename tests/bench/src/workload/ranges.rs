@@ -82,7 +82,7 @@ impl Store {
                 api.call::<pb::TxnResponse>(grpc::TXN, &txn).await?;
             }
         }
-        let halfway = first.midpoint(api.revision().await?);
+        let halfway = (first + 1).midpoint(api.revision().await?);
         let (key, range_end) = (key(0).into(), key(keys.saturating_sub(self.live_keys)).into());
         let delete = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
         let success = vec![message::operation(Request::RequestDeleteRange(delete))];

@@ -166,6 +166,12 @@ impl Run<'_> {
         let writer = self.client(other).await?;
         let puts = async || Ok(writer.put_concurrently("/missed/", MISSED.0, MISSED.1).await?);
         eventually("the puts are written", puts).await?;
+        // An ordinary watcher of the victim would end, because its next event is compacted.
+        let revision = writer.get("/missed").await?.header.unwrap_or_default().revision;
+        self.root
+            .at(&self.cluster.members[other].address)
+            .succeeds(&format!("compact {revision}"))
+            .await?;
         wait_until_purged(&self.cluster, victim, last_index).await?;
         self.cluster.recover(victim, Fault::Isolate).await?;
         let member = &self.cluster.members[victim];
