@@ -140,6 +140,9 @@ pub async fn rehearsal_passes_only_what_it_has_checked(ctx: TestContext) -> Resu
     must_end(&ctx, child, 5, &[]).await?;
     ensure!(client.get("key").await?.header.unwrap_or_default().revision == revision);
     Stored::of(member).await?.must_keep(&before)?;
+    client.put("large", &"v".repeat(100_000)).await?;
+    let too_small = brief.spawn("--quota-backend-bytes=50000")?;
+    must_end(&ctx, too_small, 1, &["would raise NOSPACE", "Verdict: incomplete"]).await?;
     Ok(Verdict::Passed)
 }
 
