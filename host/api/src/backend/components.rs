@@ -84,7 +84,4 @@ pub trait ProcedureBackend: KvBackend {
 
     /// The mount that a key lies under. Called for every put and get, so it must be cheap.
     fn mount_of(&self, key: &[u8]) -> Option<Mount>;
-
-    /// The mount that a key lay under a short while ago, where puts are still rejected.
-    fn former_mount_of(&self, key: &[u8]) -> Option<Mount>;
 }

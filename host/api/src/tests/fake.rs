@@ -593,10 +593,6 @@ impl ProcedureBackend for Fake {
         &self.waiters
     }
 
-    fn former_mount_of(&self, _: &[u8]) -> Option<Mount> {
-        None
-    }
-
     fn mount_of(&self, _: &[u8]) -> Option<Mount> {
         None
     }

@@ -9,7 +9,7 @@ use proto::instar::log as pb;
 use proto::instar::log::former_mounts::Mount;
 
 use super::commands::{FORMER_MOUNTS_ROW, module_slots};
-use super::mounts::{self, Mounts};
+use super::mounts::Mounts;
 use crate::command::{FAILED_PRECONDITION, reject};
 use crate::host_table;
 use crate::limits::{MODULE_FORMER_MOUNT_MS, MODULE_FORMER_MOUNTS};
@@ -27,17 +27,6 @@ impl FormerMounts {
     pub fn at(&self, now_ms: u64) -> impl Iterator<Item = &Mount> + Clone {
         self.0.iter().filter(move |mount| now_ms < mount.until_ms)
     }
-}
-
-/// The former mount that a key lies under at this replicated time.
-pub fn former_mount_of(
-    tables: &impl Tables,
-    key: &[u8],
-    now_ms: u64,
-) -> Result<Option<mounts::Mount>, StorageError> {
-    let former = FormerMounts::read(tables)?;
-    let found = former.at(now_ms).find(|it| key.starts_with(it.prefix.as_bytes()));
-    Ok(found.map(|it| mounts::Mount { prefix: it.prefix.clone(), module: it.module.clone() }))
 }
 
 /// The rejection of a put, if its key lies under one of `former`.

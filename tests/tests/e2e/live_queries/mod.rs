@@ -14,7 +14,7 @@ use tests::cluster::{Cluster, ClusterSpec, Program};
 use tests::ctl::{Ctl, ROOT, text};
 use tests::needs_instar;
 use tests::wait::{eventually, until};
-use tests::watching::Log;
+use tests::watching::{Log, WatchStream};
 
 use self::clients::{etcd_clients_work_unchanged, tools_show_the_example};
 use self::random::last_results_equal_a_get;
@@ -26,6 +26,8 @@ pub const CASES: &[Case] = &tests::cases![
     live_queries::only_changes_of_the_read_set_run_the_query,
     live_queries::watch_ends_with_its_reason,
     live_queries::progress_follows_the_results,
+    live_queries::quiet_query_gets_periodic_progress,
+    live_queries::stream_at_its_limit_leaves_room_for_others,
     live_queries::client_that_does_not_read_delays_nobody,
     live_queries::users_get_their_own_results,
     live_queries::last_results_equal_a_get,
@@ -187,11 +189,19 @@ async fn watch_ends_with_its_reason(ctx: TestContext) -> Result<Verdict> {
         for watcher in &watchers {
             watcher.ends_with(reason).await?;
         }
-        Watcher::open(&client, &config).await?.ends_with(reason).await?;
+        let again = Watcher::open(&client, &config).await?;
         client.put("/k", "v").await?;
         watchers[0].stream.wait("the stream's other watcher", |log| log.events(7) == 1).await?;
+        let is_mounted = command == "disable probe";
+        if is_mounted {
+            again.ends_with(reason).await?;
+        }
         has_live_queries(&cluster, 0.0).await?;
         ctl.succeeds(&format!("module {remedy}")).await?;
+        // Without the mount, the watch was an ordinary one.
+        if !is_mounted {
+            again.gets(r#"[""]"#).await?;
+        }
     }
     let watcher = Watcher::open(&client, &config).await?;
     watcher.gets(r#"[""]"#).await?;
@@ -225,6 +235,51 @@ async fn progress_follows_the_results(ctx: TestContext) -> Result<Verdict> {
             Ok(())
         })?;
     }
+    Ok(Verdict::Passed)
+}
+
+async fn quiet_query_gets_periodic_progress(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let spec = ClusterSpec::new(Program::Instar, 1, &ctx.directory);
+    let cluster = spec.flag("watch-progress-notify-interval", "100ms").start().await?;
+    let ctl = Ctl::instarctl()?.of(&cluster.members[0]).with_long_timeouts();
+    deploy(&ctx, &ctl, modules::PROBE, PROBE_FLAGS).await?;
+    let client = cluster.client(0);
+    let create = pb::WatchCreateRequest { progress_notify: true, ..request(&get("/p/a")) };
+    let stream = WatchStream::open_with(&client, create, true, false).await?;
+    stream.wait("the first result", |log| log.events(0) == 1).await?;
+    let revision = client.put("/other", "1").await?.header.context("no header")?.revision;
+    let is_progress = |it: &pb::WatchResponse| {
+        it.events.is_empty() && it.header.as_ref().is_some_and(|it| it.revision == revision)
+    };
+    stream.wait("progress", |log| log.responses.iter().any(is_progress)).await?;
+    ensure!(stream.log(|log| log.events(0) == 1 && !log.responses.iter().any(|it| it.canceled)));
+    Ok(Verdict::Passed)
+}
+
+async fn stream_at_its_limit_leaves_room_for_others(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    // A stream may have 50,000 queries, and a query counts once more for each 4 KiB of its key.
+    const WEIGHT: usize = 100;
+    // The event that the watchers share has the key too, and counts about as much as one watcher.
+    const ADMITTED: usize = 50_000 / WEIGHT - 1;
+    let (cluster, _, client) = start_with_probe(&ctx).await?;
+    let key = format!("/rpc/probe/run?arg=[{}]", " ".repeat((WEIGHT - 1) * 4096));
+    let create = pb::watch_request::RequestUnion::CreateRequest(request(&key));
+    let requests = vec![pb::WatchRequest { request_union: Some(create) }; ADMITTED + 1];
+    let mut full =
+        cluster.client(0).watch.watch(futures_util::stream::iter(requests)).await?.into_inner();
+    let mut created = 0;
+    while created <= ADMITTED {
+        let response = full.message().await?.context("the stream has ended")?;
+        if response.canceled {
+            ensure!(response.cancel_reason.contains("too many live queries"), "{response:?}");
+            break;
+        }
+        created += usize::from(response.created);
+    }
+    ensure!(created == ADMITTED, "{created} watchers were created");
+    Watcher::open(&client, &get("/p/a")).await?.gets("[null]").await?;
     Ok(Verdict::Passed)
 }
 

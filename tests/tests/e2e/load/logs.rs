@@ -11,6 +11,7 @@ use tests::wait::eventually;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::support::{PASSWORD, enable_auth, named, top};
+use crate::live_queries::watcher::Watcher;
 
 const VALUE: &str = "a secret value";
 
@@ -172,7 +173,11 @@ pub async fn logs_hold_no_argument_of_a_mounted_query(ctx: TestContext) -> Resul
         Ok(())
     })
     .await?;
+    Watcher::open(&client, "/rpc/get?arg=hush").await?.ends_with("InvalidArgument").await?;
+    let live = Watcher::open(&client, r#"/rpc/get?arg={"key":"/counters/hush"}"#).await?;
+    live.gets(r#"{"value":0}"#).await?;
     ensure!(!top(&ctl, "--by=key").await?.to_string().contains("hush"));
+    drop(live);
     member.terminate().await?;
     let log = std::fs::read_to_string(&file)?;
     ensure!(log.contains(r#""key":"/rpc/get""#) && !log.contains("hush"), "{log}");

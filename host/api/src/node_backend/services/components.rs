@@ -95,11 +95,4 @@ impl ProcedureBackend for NodeBackend {
     fn mount_of(&self, key: &[u8]) -> Option<Mount> {
         self.shared.node.mounts.load().find(key).cloned()
     }
-
-    fn former_mount_of(&self, key: &[u8]) -> Option<Mount> {
-        let (view, now_ms) = (self.shared.views.latest(), self.shared.node.raft.time_ms());
-        // Damage takes the member out of service, which ends the stream.
-        let found = instar_apply::former_mount_of(&*view, key, now_ms);
-        found.map_err(|error| self.shared.storage_error(&error)).ok()?
-    }
 }

@@ -38,8 +38,7 @@ use crate::grpc::status::Status;
 use crate::identity::{Caller, Principal};
 use crate::limits;
 
-/// The mount whose query a request watches. `None` for an ordinary watch. A former mount counts, so
-/// that a client which watches again learns why its watch has ended.
+/// The mount whose query a request watches. `None` for an ordinary watch.
 pub(super) fn mount_of<C: ProcedureBackend>(
     service: &Service<C>,
     request: &WatchRequest,
@@ -47,8 +46,7 @@ pub(super) fn mount_of<C: ProcedureBackend>(
     if !request.range_end.is_empty() || request.no_put {
         return None;
     }
-    let backend = &service.backend;
-    backend.mount_of(&request.key).or_else(|| backend.former_mount_of(&request.key))
+    service.backend.mount_of(&request.key)
 }
 
 /// The live queries of one stream. Until there is one, this allocates nothing.
