@@ -47,9 +47,11 @@ causes! {
          or the quota is reached (see `alarm list`). Delete what you do not need (see `top --by size`), compact, \
          and run `alarm disarm`; on etcd, defragment before that";
     BadTransferee ["etcdserver: bad leader transferee"] =>
-        "only a voter that serves can lead: see `member list` and `endpoint status --cluster`";
+        "the new leader must be a voter that is serving requests: see `member list` and `endpoint \
+         status --cluster`";
     Unhealthy ["etcdserver: unhealthy cluster"] =>
-        "too few voters would be left that respond and store entries: run `doctor`, and repair or remove the faulty member first";
+        "after this change, too few healthy voters would be left for a quorum: run `doctor`, and \
+         repair or remove the faulty member first";
     /// From the standard module `quota`.
     OverQuota ["quota: *, but the limit is *"];
     TooManyOperations ["etcdserver: too many operations in txn request"];

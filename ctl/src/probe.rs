@@ -53,7 +53,8 @@ impl Fault {
             Self::LacksTls => "write the endpoint with http://",
             Self::UnknownAuthority => "pass that CA's certificate in --cacert",
             Self::InvalidCertificate(_) => {
-                "use a name that the certificate has, or renew the server's certificate"
+                "connect with a host name that the certificate lists, or renew the server's \
+                 certificate"
             }
             Self::RequiresCertificate => "pass --cert and --key",
             Self::RejectsCertificate(_) => {

@@ -22,7 +22,10 @@ pub fn text(machines: &Machines, digest: &[u8], comparisons: &[(String, ShadowRe
     if !component.is_own() {
         lines.extend(own_rules(machines).map(|it| format!("warning: {it}")));
     } else if !component.outdated_library.is_empty() {
-        lines.push(format!("warning: it is {}", one_line(&component.outdated_library)));
+        lines.push(format!(
+            "warning: this state machine is {}",
+            one_line(&component.outdated_library)
+        ));
     }
     for voter in machines.component(&machines.active).iter().flat_map(|it| &it.voters) {
         if component.voters.iter().all(|it| it.member_id != voter.member_id) {
@@ -49,7 +52,7 @@ pub fn text(machines: &Machines, digest: &[u8], comparisons: &[(String, ShadowRe
     let keeps_previous = is_guarded && machines.on_probation;
     let target = if keeps_previous { &machines.previous } else { &machines.active };
     lines.push(if target == digest {
-        "rollback: this is one".to_owned()
+        "rollback: this deploy is itself a rollback".to_owned()
     } else {
         let afterwards =
             if migration.is_some() { "never after it" } else { "by a new deploy after it" };
@@ -78,10 +81,7 @@ fn migration(machines: &Machines, component: &Component) -> Option<String> {
     let active = machines.component(&machines.active).map_or(0, |it| it.schema_version);
     let rows = if machines.schema_version == 0 { active } else { machines.schema_version };
     if let Some(begun) = &machines.migration {
-        return Some(format!(
-            "the one from schema {} to {rows} goes on at once",
-            begun.from_schema
-        ));
+        return Some(format!("resumes immediately, from schema {} to {rows}", begun.from_schema));
     }
     if component.schema_version <= rows {
         return None;

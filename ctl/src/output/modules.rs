@@ -145,8 +145,9 @@ pub fn text(modules: &Modules) -> String {
             lines.push("  activation hook: running".to_owned());
         } else if !module.activation_failure.is_empty() {
             let reason = one_line(&module.activation_failure);
-            lines
-                .push(format!("  activation hook: stopped, until it is activated again: {reason}"));
+            lines.push(format!(
+                "  activation hook: stopped, until the module is activated again: {reason}"
+            ));
         }
         lines.extend(module.usage.iter().flat_map(module_usage::text));
     }

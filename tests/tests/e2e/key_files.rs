@@ -174,7 +174,7 @@ pub async fn existing_and_leased_keys_need_a_flag(ctx: TestContext) -> Result<Ve
     ensure!(ctl.json("export /a/ a.jsonl -w json").await?["leased"] == 1);
     let import = ctl.flags("import a.jsonl --dest-prefix=/b/");
     import.fails("-w simple", "another value for 1 key: nothing was written").await?;
-    import.fails("--dry-run", "--overwrite or --keep-existing").await?;
+    import.fails("--dry-run", "or --keep-existing").await?;
     let plan = import.succeeds("--dry-run --overwrite").await?;
     let listed = "skip      /b/lock (it had a lease)\ncreate    /b/new\noverwrite /b/other\n";
     ensure!(plan.starts_with(listed) && plan.contains("--drop-leases"), "{plan}");

@@ -45,7 +45,10 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     line(format!("Exported {point} of cluster {cluster} to {path}."))?;
     match target {
         Target::Revision(revision) if revision != point.revision => {
-            line(format!("The log entry that made revision {revision} made later ones too."))?;
+            line(format!(
+                "The export ends after revision {revision}, because the same log entry also wrote \
+                 later revisions."
+            ))?;
         }
         Target::TimeMs(_) if !has_later => line("The archive has no later write.")?,
         _ => {}
@@ -67,7 +70,10 @@ fn check_replaceable(path: &str) -> Result<(), Failure> {
     let failure = Failure::error(format!(
         "{path} exists and is not a backup, or is encrypted, so it is not replaced"
     ));
-    Err(failure.with_hint("give the name of a new file, and the private key in --identity"))
+    Err(failure.with_hint(
+        "choose a file name that is not in use; if this file is a private key, pass it in \
+         --identity",
+    ))
 }
 
 /// Raises the revision and the index above those of every history, also of an earlier restore.

@@ -77,8 +77,9 @@ impl Replayer {
         if exported.is_time_doubtful {
             let revision = exported.point.revision;
             eprintln!(
-                "Warning: the write after revision {revision} was made under a wrong clock, and is \
-                 left out; `history --from-archive` and --to-rev find an exact point"
+                "Warning: the write after revision {revision} has an unreliable timestamp, and is \
+                 left out; for an exact point, find its revision with `history --from-archive`, \
+                 and pass it in --to-rev"
             );
         }
         Ok(Export { exported, file, _directory: directory })
@@ -140,7 +141,7 @@ pub fn directory_in(parent: &Path, prefix: &str) -> Result<TempDir, Failure> {
 
 fn unusable(program: &Path, reason: impl std::fmt::Display) -> Failure {
     Failure::error(format!("{} cannot replay the archive: {reason}", program.display()))
-        .with_hint("give the instar binary of this release with --server")
+        .with_hint("set --server to an instar binary of the same release as instarctl")
 }
 
 /// Returns the job's result. The process has ended by then, so that its directory can be removed.

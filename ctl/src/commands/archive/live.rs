@@ -71,7 +71,9 @@ fn explain(failure: Failure, url: &str) -> Failure {
     if failure.cause == Cause::ArchiveEmpty {
         Failure::error(format!("{url} does not have this cluster")).with_hint(SAME_ARCHIVE)
     } else if failure.cause == Cause::ArchiveGap {
-        failure.with_hint("`archive base` replaces them, if objects are missing or damaged")
+        failure.with_hint(
+            "if objects are missing or damaged, run `archive base` to upload a new base snapshot",
+        )
     } else {
         failure
     }
@@ -127,7 +129,9 @@ async fn wait_for(
                 "after {seconds} s the archive cannot restore the write; its last restorable \
                  revision is {revision}"
             ));
-            return Err(failure.with_hint(error.unwrap_or("a base may still be uploading")));
+            return Err(
+                failure.with_hint(error.unwrap_or("a base snapshot may still be uploading"))
+            );
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

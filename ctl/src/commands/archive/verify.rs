@@ -36,14 +36,15 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     }
     match (holes(ranges), ranges.is_empty(), damaged.is_empty()) {
         (Some(holes), ..) => Err(Failure::error(format!("the archive is incomplete; {holes}"))),
-        (None, true, _) if from.or(to).is_some() => {
-            Err(Failure::error("the archive restores no point of that range"))
-        }
+        (None, true, _) if from.or(to).is_some() => Err(Failure::error(
+            "no point in that range can be restored from the archive; `archive status` lists the \
+             ranges that can",
+        )),
         (None, true, _) => {
             Err(Failure::error("the archive has no usable base, so it restores nothing"))
         }
         (None, false, false) => {
-            Err(Failure::error("the archive is damaged; it restores the ranges above"))
+            Err(Failure::error("the archive is damaged; only the ranges above can be restored"))
         }
         (None, false, true) if is_json => Ok(()),
         (None, false, true) => line("All ranges were replayed, and all digests match."),

@@ -107,7 +107,10 @@ impl Lock<'_> {
                 return exit(status, released);
             }
         };
-        self.warn(&loss, "The command keeps running without it; --stop-on-loss would stop it.");
+        self.warn(
+            &loss,
+            "The command keeps running without the lock; --stop-on-loss would stop the command.",
+        );
         // The command may have attached keys of its own to the lease.
         let status = tokio::select! {
             status = child.wait() => status,

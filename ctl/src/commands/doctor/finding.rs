@@ -77,8 +77,8 @@ pub fn unwritable(directory: &Path, error: &io::Error) -> Finding {
 /// Advice for a port that is in use but does not respond.
 pub fn port_in_use(by: &str) -> String {
     format!(
-        "the port is in use by {by}: if that is the server, it is frozen, so resume or restart it; \
-         otherwise stop it, or move the server to another port"
+        "the port is in use by {by}: if that process is the server, it is frozen, so resume or \
+         restart it; otherwise stop that process, or move the server to another port"
     )
 }
 
@@ -90,7 +90,8 @@ pub fn clock(address: &str, clock: &Difference) -> Finding {
     let place = if clock.is_ahead { "ahead of" } else { "behind" };
     Finding::Problem(
         format!("{address}: its clock is {apart} {place} this host's"),
-        "synchronise both with the same time servers: certificates and logs depend on the clock",
+        "synchronise both hosts with the same time servers: certificates and logs depend on the \
+         clock",
     )
 }
 

@@ -30,9 +30,11 @@ const PAUSE_FIXED: Duration = Duration::from_secs(1);
 const PAUSE_PER_GB: Duration = Duration::from_secs(30);
 const GB: u64 = 1_000_000_000;
 
-const STOP_ETCD: &str = "stop it now, and start Instar there: it cannot serve its clients";
-const FIX_FORWARDING: &str = "its log says why; if etcd has lost its quorum, replace the remaining \
-    members, and otherwise check their client URLs and this member's certificates";
+const STOP_ETCD: &str = "stop etcd on that member now, and start Instar there: etcd can no longer \
+    serve its clients";
+const FIX_FORWARDING: &str = "that member's log says why. If etcd has lost its quorum, replace the \
+    remaining etcd members with Instar. Otherwise check their client URLs and the forwarding \
+    member's certificates";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Caller {
@@ -182,7 +184,7 @@ async fn check_member(
     };
     Finding::Problem(
         format!("take-over: {name} cannot be checked ({why})"),
-        "start or remove it, or add it to --endpoints",
+        "start that member, remove it from the cluster, or add it to --endpoints",
     )
 }
 
@@ -208,7 +210,8 @@ fn contradiction(
     let found = Count::new(voters, count.on_instar.clone()).contradiction(reports)?;
     Some(Finding::Problem(
         format!("take-over: etcd contradicts {subject}: {found}"),
-        "run etcd on that member until it has caught up; if this stays, use `instarctl migrate`",
+        "run etcd on that member until it has caught up; if the problem persists, use `instarctl \
+         migrate`",
     ))
 }
 
@@ -285,7 +288,8 @@ fn left_behind((member, found): &Surveyed<'_>) -> Option<Finding> {
         )),
         Ok((_, Server::Forwarding { .. })) => Some(Finding::Problem(
             format!("take-over: {name} has not joined the members that took over yet"),
-            "it has to copy their state; if this stays, see its log",
+            "that member must first copy the state from the others; if the problem persists, see \
+             its log",
         )),
         _ => None,
     }
@@ -333,7 +337,8 @@ fn obstacles(statuses: &[&pb::StatusResponse]) -> Vec<Finding> {
     if has_alarm(pb::AlarmType::Corrupt) {
         found.push(Finding::Problem(
             "take-over: the CORRUPT alarm is raised, so the members' data may differ".to_owned(),
-            "repair the member in `alarm list` first: one member's data is copied to all",
+            "repair the member in `alarm list` first, because the take-over copies one member's \
+             data to all members",
         ));
     }
     if has_alarm(pb::AlarmType::Nospace) {
@@ -376,8 +381,8 @@ fn authentication(is_enabled: Result<bool, Failure>, uses_tls: bool) -> Vec<Find
         Ok(true) => [
             Some("simple tokens become invalid, and clients authenticate again"),
             uses_tls.then_some(
-                "a forwarding member returns Unavailable to callers known only by certificate, so \
-                 they need other endpoints until the take-over",
+                "a forwarding member returns Unavailable to clients that authenticate only by \
+                 certificate, so those clients need other endpoints until the take-over",
             ),
         ],
     };

@@ -35,7 +35,9 @@ impl Destination {
             return Ok(Self::Stdout);
         }
         if has_private_key(name.as_ref()) {
-            let message = format!("{name} has a private key, so it is not replaced");
+            let message = format!(
+                "{name} has a private key, so it is not replaced; choose another file name"
+            );
             return Err(Failure::arguments(message));
         }
         Self::open_path(name.as_ref()).map_err(|error| failed(name.as_ref(), &error))

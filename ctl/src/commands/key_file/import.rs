@@ -129,7 +129,9 @@ impl Import {
             return Ok(());
         }
         let message = format!("the cluster has another value for {}: {consequence}", keys(kept));
-        Err(Failure::error(message).with_hint("choose with --overwrite or --keep-existing"))
+        Err(Failure::error(message).with_hint(
+            "pass --overwrite to use the file's values, or --keep-existing to keep the cluster's",
+        ))
     }
 
     fn action(&self, entry: &Entry, found: Found) -> Action {

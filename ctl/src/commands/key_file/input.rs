@@ -239,7 +239,8 @@ impl Checker {
                     .with_hint(EXPECTED));
             }
             None if object.more == Some(true) => {
-                let hint = "get them without --limit; to import only these, use jq 'del(.more)'";
+                let hint = "repeat `etcdctl get` without --limit; to import only the keys in this \
+                    file, use jq 'del(.more)'";
                 return Err(place.invalid("\"more\" says that keys are missing").with_hint(hint));
             }
             None if is_from_etcdctl => self.etcdctl_pairs(place, object.kvs.unwrap_or_default())?,
@@ -255,8 +256,8 @@ impl Checker {
 
     fn etcdctl_pairs(&mut self, start: Place, pairs: Vec<EtcdctlPair>) -> Result<(), Failure> {
         if !pairs.is_empty() && pairs.iter().all(|pair| pair.value.is_none()) {
-            let hint = "get them without --keys-only; if all values are empty, say so with \
-                        jq '.kvs[].value = \"\"'";
+            let hint = "repeat `etcdctl get` without --keys-only; if all values really are empty, \
+                add them with jq '.kvs[].value = \"\"'";
             return Err(start.invalid("no key has a value").with_hint(hint));
         }
         for (pair, index) in pairs.into_iter().zip(0..) {

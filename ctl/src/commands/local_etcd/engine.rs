@@ -102,7 +102,8 @@ fn warning(line: &str) -> Option<String> {
 
 fn unusable(reason: impl std::fmt::Display) -> Failure {
     Failure::error(format!("instar cannot run the rehearsal: {reason}")).with_hint(
-        "check the free memory, and give the instar binary of this release with --server",
+        "check the free memory, and set --server to an instar binary of the same release as \
+         instarctl",
     )
 }
 

@@ -21,7 +21,10 @@ const SUBJECT: &str = "take-over: this member's flags and directories";
 /// Makes the checks of a take-over that need no snapshot, for the etcd that runs on this data directory.
 pub async fn check(data_dir: &Path) -> Finding {
     let Some(process) = process::with_data_dir(data_dir) else {
-        return not_checked(SUBJECT, "no etcd that this user may inspect runs on --data-dir");
+        return not_checked(
+            SUBJECT,
+            "found no etcd process that uses --data-dir and that this user may inspect",
+        );
     };
     let reply = match process.flags() {
         Ok(flags) => ask(flags).await,

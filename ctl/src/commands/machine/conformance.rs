@@ -18,7 +18,7 @@ use crate::output::{Format, Object, array, line};
 
 /// The `instar` flag that runs the checks.
 const TEST_FLAG: &str = "--test-machine";
-const SERVER_HINT: &str = "give the instar binary of this release with --server";
+const SERVER_HINT: &str = "set --server to an instar binary of the same release as instarctl";
 
 /// The result of one check.
 pub struct Check {

@@ -116,7 +116,8 @@ async fn tested(
     if format == Format::Json {
         checks.iter().filter(|check| !check.passed).for_each(|check| eprintln!("{}", check.text()));
     }
-    let hint = "if a rule that applies to all keys causes that, pass --skip-tests";
+    let hint = "if the checks fail because one of your rules applies to all keys, pass \
+        --skip-tests";
     conformance::verdict(&checks).map_err(|failure| failure.with_hint(hint))?;
     let mut comparisons = Vec::new();
     if let Some(compared) = archived::compare(invocation, &file).await? {

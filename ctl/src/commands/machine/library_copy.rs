@@ -49,16 +49,18 @@ pub fn update(directory: &Path) -> Result<bool, Failure> {
         return Ok(false);
     }
     if let Some(newer) = version(&old).filter(|it| machine_library::is_older(NEWEST, it)) {
-        let message =
-            format!("this project has the library {newer}, and this instarctl only {NEWEST}");
+        let message = format!(
+            "this project has the library {newer}, but this instarctl has the older {NEWEST}"
+        );
         return Err(Failure::error(message).with_hint("use the instarctl of a newer release"));
     }
     let recorded =
         [&old, &new].into_iter().filter_map(|it| it.get(RECORD)).flat_map(|it| it.lines());
     let known = Vec::from_iter(recorded.chain(UNRECORDED.into_iter().flatten()));
     if !old.is_empty() && !checksums(&old).iter().all(|it| known.contains(&it.as_str())) {
-        let message =
-            format!("{LIBRARY}/ has been edited, or is from no release, so it was not replaced");
+        let message = format!(
+            "{LIBRARY}/ has been edited, or does not match any release, so it was not replaced"
+        );
         return Err(Failure::error(message).with_hint(format!(
             "run `mv {LIBRARY} {LIBRARY}.edited` and this command again; then repeat your edits in the new \
              copy, or better in `impl Rules`"

@@ -71,7 +71,10 @@ fn suggest_finalise(output: &Output, digest: &[u8]) -> Result<(), Failure> {
     let name = digest_name(digest);
     suggest_next(
         output,
-        &format!("finalise --expect {name}  # when you are sure: it ends `machine rollback`"),
+        &format!(
+            "finalise --expect {name}  # when you are sure: `machine rollback` is not possible \
+             afterwards"
+        ),
     )
 }
 

@@ -155,7 +155,8 @@ fn build_component(file: &Path) -> Result<(), Failure> {
     cargo(build.env("RUSTFLAGS", STACK).env_remove("CARGO_ENCODED_RUSTFLAGS"))?;
     if let Some(outdated) = library_copy::outdated(Path::new(LIBRARY))? {
         eprintln!(
-            "Warning: it is {outdated}. Run `instarctl machine update` once the cluster's upgrade is finalised."
+            "Warning: this state machine is {outdated}. Run `instarctl machine update` once the \
+             cluster's upgrade is finalised."
         );
     }
     let built = format!("{BUILD}/{TARGET}/release/machine.wasm");

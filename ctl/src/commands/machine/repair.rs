@@ -41,7 +41,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         });
         line(result.to_string())
     } else if writes {
-        line("Repaired. Earlier backups may have the same rows, so save a new one.")
+        line("Repaired. Earlier backups may have the same invalid rows, so save a new backup.")
     } else {
         Ok(())
     }
@@ -57,7 +57,7 @@ fn text(found: &pb::RepairResponse) -> String {
         }
         text
     } else if derived_fault.is_empty() {
-        "All rows are valid, and the derived tables follow from them: nothing to repair.".to_owned()
+        "All rows are valid, and the derived tables match them: nothing to repair.".to_owned()
     } else {
         format!("The derived tables must be rebuilt: {}", one_line(derived_fault))
     }

@@ -154,7 +154,8 @@ pub async fn wait_for_migration(
     while let Some(migration) = &machines.migration {
         if !migration.failure.is_empty() {
             let message = format!("the migration has stopped: {}", one_line(&migration.failure));
-            let hint = "run `machine deploy` with another state machine of the same schema and tables to resume it";
+            let hint = "to resume the migration, run `machine deploy` with a fixed state machine \
+                that has the same schema and tables";
             return Err(Failure::error(message).with_hint(hint));
         }
         if output.format == Format::Simple {

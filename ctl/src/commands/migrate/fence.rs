@@ -20,7 +20,8 @@ pub const OWN_WRITES: &str = "another client wrote to the new cluster, or its le
 /// The hint for a new cluster that has a revision which this process has not written.
 pub fn hint_for_unknown_write() -> String {
     format!(
-        "if a second `migrate` is running, stop one of them; otherwise {OWN_WRITES}: {START_OVER}"
+        "something else has changed the new cluster. If a second `migrate` is running, stop one of \
+         them. If not, {OWN_WRITES}: {START_OVER}"
     )
 }
 
@@ -30,7 +31,10 @@ pub fn check_not_after(records: &Records, last: i64) -> Result<(), Failure> {
         return Ok(());
     }
     let found = records.revision;
-    let message = format!("the new cluster is at revision {found}, and the replay only at {last}");
+    let message = format!(
+        "the new cluster is at revision {found}, but `migrate` has only written up to revision \
+         {last}"
+    );
     Err(Failure::error(message).with_hint(hint_for_unknown_write()))
 }
 

@@ -149,8 +149,9 @@ pub async fn promote(mut invocation: Invocation) -> Result<(), Failure> {
     // A real standby also lacks the rest record if the old cluster was lost during a replay, so only warn.
     if records.rest() == Rest::Unrecorded && records.check_not_promoted().is_ok() {
         eprintln!(
-            "warning: {destination} has no record of being a copy. If it is the old cluster, promote the new \
-             one too: `migrate` goes on writing there"
+            "warning: {destination} has no record of being a copy. If these are the old cluster's \
+             endpoints, run `promote` on the new cluster too, or `migrate` keeps writing to the \
+             new cluster"
         );
     }
     records.promote(&new).await?;

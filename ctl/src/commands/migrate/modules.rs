@@ -29,7 +29,8 @@ pub fn check(
             "the new cluster has enabled modules ({active}), which would reject or add to the replayed writes"
         );
         return Err(Failure::error(message).with_hint(
-            "run `module disable` there for each, and enable them again after the switch",
+            "run `module disable` for each module on the new cluster, and enable the modules again \
+             after the switch",
         ));
     }
     let Some(old) = old else { return Ok(()) };
@@ -37,11 +38,13 @@ pub fn check(
     let missing = Vec::from_iter(mounts(old).into_iter().filter(|it| !on_new.contains(it)));
     if !missing.is_empty() {
         let message = format!(
-            "the old cluster has mounts ({}), and the new one would store a call there as an ordinary key",
+            "the old cluster has mounts ({}), and the new cluster would store a put under a mount \
+             as an ordinary key instead of calling the module",
             missing.join(", ")
         );
         if new.is_none() && !allows_mounts {
-            let hint = "pass --allow-mounts if you will not switch the clients of those modules";
+            let hint = "pass --allow-mounts if the clients of those modules will not move to the \
+                new cluster";
             return Err(Failure::error(message).with_hint(hint));
         }
         eprintln!("Warning: {message}.");
@@ -49,8 +52,8 @@ pub fn check(
     let names = enabled(old);
     let names = if names.is_empty() { "none is enabled" } else { &names };
     eprintln!(
-        "Note: the copy gets all keys, leases, users and roles, but not the rules and private rows of \
-         modules ({names}) or of an own state machine, and not the tenants' limits."
+        "Note: the copy gets all keys, leases, users and roles, but not the rules and private rows \
+         of modules ({names}) or of your own state machine, and not the tenants' limits."
     );
     Ok(())
 }

@@ -68,8 +68,9 @@ impl Records {
         let message =
             "the new cluster is promoted, so `migrate` no longer writes to it or renews its leases";
         Err(Failure::new(failure::PROMOTED, message).with_hint(
-            "remove this command from its supervisor. A new standby needs new data directories; if it has \
-             the peer URLs of a promoted cluster, restore it with another --initial-cluster-token",
+            "stop any supervisor, such as systemd, from restarting this command. A new standby \
+             needs new data directories; if that standby reuses the peer URLs of a promoted \
+             cluster, restore it with another --initial-cluster-token",
         ))
     }
 

@@ -254,7 +254,8 @@ impl<'a> Replayer<'a> {
         let next = self.revision() + 1;
         if !(next..=sent).contains(&reached) {
             let message = format!(
-                "the replay had reached revision {}, and cannot continue at the new cluster's {reached}",
+                "the replay had reached revision {}, and cannot continue, because the new cluster \
+                 is at revision {reached}",
                 next - 1
             );
             return Err(Failure::error(message).with_hint(hint_for_unknown_write()));

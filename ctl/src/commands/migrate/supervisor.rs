@@ -216,14 +216,18 @@ impl Migration<'_> {
             line(
                 "compare `user list` and `role list`, and make the same changes on the new cluster.",
             )?;
-            line("To overwrite the new cluster's instead, resume with --follow-auth.")?;
+            line(
+                "To overwrite the new cluster's users and roles instead, resume with \
+                 --follow-auth.",
+            )?;
         }
         if let Some(raised) = retried(async || alarm::all(self.new).await).await?.alarms.first() {
             let alarm = raised.alarm().as_str_name();
             let message = format!("the new cluster has the alarm {alarm}, and refuses writes");
             return Err(Failure::error(message).with_hint(
-                "to keep its leases, run this again right away, without --data-dir and \
-                 --until-level; then remove the cause, and run `alarm disarm` there",
+                "so that the new cluster's leases do not expire, run this again right away, \
+                 without --data-dir and --until-level; then remove the cause, and run `alarm \
+                 disarm` there",
             ));
         }
         let promotion = if users_differ { Promotion::ByOperator } else { promotion };

@@ -100,7 +100,9 @@ impl<'a> UserMirror<'a> {
         if agreed.is_none() && removes && new.1 > old.1 {
             let message =
                 "the new cluster has users, roles or authentication that the old one lacks";
-            let hint = "unless the endpoints are swapped, remove them there, or omit --follow-auth to keep them";
+            let hint = "check that you have not swapped the two clusters' endpoints; then remove \
+                the extra users, roles or authentication from the new cluster, or omit \
+                --follow-auth to keep them";
             return Err(Failure::error(message).with_hint(hint));
         }
         may_write().await?;

@@ -36,8 +36,10 @@ impl ConfigFiles {
                 Err(Failure::arguments("--config is empty").with_hint(hint))
             }
             _ if included.is_empty() => Ok(None),
-            _ => Err(Failure::arguments("--include needs --config")
-                .with_hint("they are stored together, so pass both after editing either")),
+            _ => Err(Failure::arguments("--include needs --config").with_hint(
+                "the configuration and its included files are stored together, so pass both flags \
+                 even if only one file has changed",
+            )),
         }
     }
 

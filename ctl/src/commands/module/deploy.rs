@@ -50,7 +50,7 @@ pub async fn install(mut invocation: Invocation) -> Result<(), Failure> {
     let (name, modules) = roll_out(&mut invocation, &activation, &component, name).await?;
     if has_no_grant(&modules, &name) && !WITHOUT_KEYS.contains(&shipped.name) {
         eprintln!(
-            "warning: {name} is granted no keys, and can do nothing until it is: run `instarctl \
+            "warning: {name} is granted no keys, so it cannot do anything yet: run `instarctl \
              module install {}{flag} --grant PREFIX`",
             shipped.name
         );

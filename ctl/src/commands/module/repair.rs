@@ -71,7 +71,9 @@ pub async fn acknowledge(mut invocation: Invocation) -> Result<(), Failure> {
 
 pub async fn rows(mut invocation: Invocation) -> Result<(), Failure> {
     let page_token = URL_SAFE_NO_PAD.decode(invocation.text("page")).map_err(|_| {
-        Failure::arguments("--page is not a token that an earlier page has printed")
+        Failure::arguments(
+            "invalid --page: pass the token that was printed after the previous page",
+        )
     })?;
     let request = pb::ModuleRowsRequest {
         name: name(&invocation)?,

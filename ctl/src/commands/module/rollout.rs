@@ -138,7 +138,10 @@ async fn discard(client: &Client, before: &pb::Modules, upload: &pb::ModuleCompo
 /// After a timeout the component may be uploaded, but only an activation stores the settings.
 fn advise_repeating(failure: Failure) -> Failure {
     if failure.cause == Cause::Deadline || failure.grpc_code == Some(Code::DeadlineExceeded) {
-        failure.with_hint("repeat this command: `module activate` would not use its flags")
+        failure.with_hint(
+            "repeat this command, not `module activate`: a timeout may leave the module uploaded \
+             without the settings from your flags",
+        )
     } else {
         failure
     }

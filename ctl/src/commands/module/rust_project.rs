@@ -37,8 +37,8 @@ const HINTS: [(&str, &str); 2] = [
     ("target may not be installed", "run `rustup target add wasm32-unknown-unknown`"),
     (
         "could not compile `getrandom`",
-        "modules need getrandom 0.3 or later: `cargo tree -i getrandom@0.2` shows the crate to \
-         upgrade, or whose default features to turn off",
+        "modules need getrandom 0.3 or later: `cargo tree -i getrandom@0.2` shows which crate \
+         needs the older version; upgrade that crate, or turn off its default features",
     ),
 ];
 /// The types through which a static can change more than once.

@@ -12,7 +12,7 @@ use crate::commands::local_etcd::process::is_etcd;
 use crate::failure::Failure;
 use crate::go;
 
-const USE_THE_PROCESS: &str = "omit it, so that the settings come from the running etcd";
+const USE_THE_PROCESS: &str = "omit the file, so that the settings come from the running etcd";
 
 pub fn read(path: &str) -> Result<EtcdFlags, Failure> {
     let bytes = std::fs::read(path);

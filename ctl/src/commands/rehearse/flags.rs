@@ -30,7 +30,10 @@ impl Source {
         let words = &invocation.arguments[..];
         if invocation.is_given("pid") {
             if !words.is_empty() {
-                return Err(Failure::arguments("give either --pid, or a file or etcd's flags"));
+                return Err(Failure::arguments(
+                    "--pid cannot be combined with a file or with etcd's flags; give only one of \
+                     them",
+                ));
             }
             return Ok(Self::Process(Process { id: invocation.unsigned("pid") }));
         }
@@ -142,8 +145,8 @@ pub fn mismatch(flags: &EtcdFlags, config: &Config, member: &pb::Member) -> Opti
         return None;
     }
     let why = format!(
-        "the running member has another --{}; restart etcd with these settings, or rehearse without \
-         arguments",
+        "the running member has a different value for --{}; restart etcd with these settings, or \
+         rehearse without arguments",
         differences.join(", --")
     );
     Some(not_checked("the running member's settings", why))

@@ -246,7 +246,10 @@ impl Rehearsal<'_> {
         self.report.findings.extend([
             // A health check puts a request into the WAL too.
             if revision == first_revision {
-                not_checked("write requests", "etcd got none; rehearse while its clients write")
+                not_checked(
+                    "write requests",
+                    "etcd received no writes; rehearse while its clients write",
+                )
             } else {
                 Finding::Ok(format!(
                     "replayed {count} write requests, and each revision equals etcd's"

@@ -17,7 +17,7 @@ const OUT_OF_SCOPE: [&str; 6] = [
     "latency and memory under your clients' load",
     "binding the ports, the permission to move etcd's files, and Instar's connections to its peers",
     "the user, limits and sandbox of etcd's service or container, if they differ from this shell's",
-    "the other members' flags and hosts: rehearse beside each",
+    "the other members' flags and hosts: rehearse on each member's host",
 ];
 
 #[derive(Default)]

@@ -31,7 +31,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         .try_into()
         .map_err(|_| Failure::arguments("snapshot save expects one argument <filename>"))?;
     if envelope::has_private_key(path.as_ref()) {
-        return Err(Failure::arguments(format!("{path} has a private key, so it is not replaced")));
+        return Err(Failure::arguments(format!(
+            "{path} has a private key, so it is not replaced; choose another file name"
+        )));
     }
     let recipients = recipients(&invocation)?;
     let settings = Settings::read(&mut invocation)?;

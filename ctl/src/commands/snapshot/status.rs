@@ -28,8 +28,10 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     }
     let status = examine(file.try_clone()?).map_err(|error| Failure::error(error.to_string()))?;
     check_restore(file).map_err(|error| match error {
-        BackupError::Row { .. } => Failure::error(error.to_string())
-            .with_hint("if a state machine of your own wrote it, run `instarctl machine repair`"),
+        BackupError::Row { .. } => Failure::error(error.to_string()).with_hint(
+            "if your own state machine wrote this row, run `instarctl machine repair` on the \
+             cluster, and save a new backup",
+        ),
         other => Failure::error(other.to_string()),
     })?;
     Output::new(format, false).print(&Reply::SnapshotStatus(status))

@@ -123,7 +123,8 @@ fn parse<Z: TimeZone>(flag: &str, text: &str, now: &DateTime<Z>) -> Result<(u64,
         time.fixed_offset()
     } else if offsets.is_empty() {
         let local = without_zone(&rest, now.naive_local()).ok_or_else(not_a_time)?;
-        let why = "is skipped or repeated by a change of the clocks: add a zone";
+        let why = "is skipped or repeated when the clocks change, as for daylight saving time: add \
+            a zone";
         host.from_local_datetime(&local).single().ok_or_else(|| invalid(why))?.fixed_offset()
     } else {
         let is_here =

@@ -220,8 +220,9 @@ async fn report_change(
     let Some(tenant) = own.first().filter(|_| is_new) else { return Ok(()) };
     if listed.compacted_revision == 0 && !compacts_itself(client).await {
         eprintln!(
-            "Warning: nothing has compacted this cluster, and a tenant whose history is full cannot write until \
-             something does; start the members with --auto-compaction-retention=5m."
+            "Warning: nothing has compacted this cluster, and a tenant whose history is full \
+             cannot write until the next compaction; start the members with \
+             --auto-compaction-retention=5m."
         );
     }
     let role = rpc!(client, Read, auth.role_get(AuthRoleGetRequest { role: name.to_owned() }))
@@ -233,20 +234,23 @@ async fn report_change(
             && permission.range_end <= end;
         if !is_inside {
             eprintln!(
-                "Warning: its role may also write at {}, where its limits do not hold.",
+                "Warning: the tenant's role may also write at {}, where the tenant's limits do not \
+                 apply.",
                 go::quote(&permission.key)
             );
         }
     }
     for module in instar_doctor::modules_of_tenant(tenant, &modules) {
         eprintln!(
-            "Warning: its users can call the module {}, and reach what others have stored there.",
+            "Warning: the tenant's users can call the module {}, and access data that other users \
+             have stored in it.",
             module.name
         );
     }
     if tenant.users.is_empty() {
         eprintln!(
-            "It has no user yet: give one its role with `instarctl user grant-role USER {name}`."
+            "The tenant has no user yet: grant its role to a user with `instarctl user grant-role \
+             USER {name}`."
         );
     }
     Ok(())

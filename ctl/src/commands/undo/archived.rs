@@ -19,7 +19,10 @@ pub async fn read(archive: &Replayer, target: Target, spans: &[Span]) -> Result<
     if let Target::Revision(revision) = target
         && revision != point.revision
     {
-        let why = format!("the log entry that made revision {revision} made later ones too");
+        let why = format!(
+            "the archive cannot restore exactly revision {revision}, because the same log entry \
+             also wrote later revisions"
+        );
         let hint = format!("use --prefix with --to-rev {}", point.revision);
         return Err(Failure::error(why).with_hint(hint));
     }

@@ -129,7 +129,7 @@ async fn make_plan(
 /// Checks the flags, and returns the one of `MODES` that is given.
 fn mode(invocation: &Invocation) -> Result<Mode, Failure> {
     no_arguments(invocation)
-        .map_err(|it| it.with_hint("give it as --prefix PREFIX or --only-key KEY"))?;
+        .map_err(|it| it.with_hint("select keys with --prefix PREFIX or --only-key KEY"))?;
     let given = Vec::from_iter(MODES.into_iter().filter(|flag| invocation.is_given(flag)));
     let [mode] = given[..] else {
         return Err(Failure::arguments(
@@ -190,7 +190,9 @@ fn explain(failure: Failure) -> Failure {
     let hint = match failure.cause {
         Cause::Compacted => "add --from-archive URL, or use --prefix with --from-backup",
         Cause::FutureRevision => "`history PREFIX` lists the recent revisions",
-        Cause::PermissionDenied => "limit it with --prefix to keys that you may use",
+        Cause::PermissionDenied => {
+            "use --prefix to limit the undo to keys that you may read and write"
+        }
         Cause::TooManyOperations => "set --max-txn-ops to the server's limit",
         _ => return failure,
     };

@@ -132,7 +132,8 @@ impl Report {
         for (name, reaction) in &self.modules.0 {
             let effect = match reaction.keys.first() {
                 Some(key) => format!(
-                    "derives {} from these changes, such as {}; the undo leaves those to it",
+                    "derives {} from these changes, such as {}; the undo leaves those keys to the \
+                     module",
                     keys(reaction.keys.len() as u64),
                     printable(key)
                 ),
@@ -224,7 +225,7 @@ impl Report {
         let hint = if without_lease > 0 {
             "--drop-lost-leases restores keys without their lease; they then never expire"
         } else {
-            "--only-key or --prefix with --to-rev also reverts later changes"
+            "to revert later changes too, use --to-rev with --only-key or --prefix"
         };
         Err(Failure::error(format!("nothing was undone: {} skipped", keys(skipped)))
             .with_hint(hint))

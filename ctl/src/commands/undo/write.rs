@@ -101,7 +101,9 @@ fn without_conflicts(
         }
     }
     if rest.len() == count {
-        return Err(Failure::error("the server refused a transaction whose guards all hold"));
+        return Err(Failure::error(
+            "a transaction's comparisons failed, although none of its keys has changed",
+        ));
     }
     Ok(Some(rest).filter(|rest| !rest.is_empty()))
 }

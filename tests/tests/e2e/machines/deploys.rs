@@ -78,7 +78,7 @@ pub async fn deploy_plans_asks_and_can_be_repeated(ctx: TestContext) -> Result<V
     ensure!(has_metric(&cluster, "instar_machine_on_probation 1").await?);
     contains(&ctl.succeeds(deploy).await?, &["kv 1.1.7 is active already"])?;
     let back = ctl.succeeds("machine deploy --built-in --shadow=0 --yes").await?;
-    contains(&back, &["rollback: this is one", "previous: none"])?;
+    contains(&back, &["rollback: this deploy is itself a rollback", "previous: none"])?;
     for _ in 0..2 {
         let listed = ctl.json(&format!("{deploy} --finalise -w json")).await?;
         ensure!(listed["schema_version"] == 2 && listed["migration"].is_null(), "{listed}");
@@ -279,7 +279,7 @@ pub async fn machine_without_tenants_is_refused_without_authentication(
         client.prepare_machine(&digest).await.err(),
         client.activate_machine(&digest, None).await.err(),
     ] {
-        contains(refused.context("it was accepted")?.message(), &["knows no tenants"])?;
+        contains(refused.context("it was accepted")?.message(), &["does not support tenants"])?;
     }
     Ok(Verdict::Passed)
 }

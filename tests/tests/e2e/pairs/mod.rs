@@ -37,8 +37,8 @@ const SAMPLE: usize = 2;
 
 /// The pairs that cannot work, and a part of the error with which each is refused.
 const REFUSED: [(&str, Feature, &str); 2] = [
-    ("undo_of_all_keys", Feature::Authentication, "limit it with --prefix"),
-    ("undo_of_all_keys", Feature::Tenant, "limit it with --prefix"),
+    ("undo_of_all_keys", Feature::Authentication, "use --prefix to limit"),
+    ("undo_of_all_keys", Feature::Tenant, "use --prefix to limit"),
 ];
 
 type Run = for<'a> fn(&'a mut World) -> Pin<Box<dyn Future<Output = Result<()>> + 'a>>;

@@ -70,7 +70,7 @@ pub async fn damaged_objects_are_named(ctx: TestContext) -> Result<Verdict> {
     let stdout = ctl.succeeds(&archive.words("verify", &["--to-rev=2"])).await?;
     ensure!(stdout.contains(" 1 to 2 "), "{stdout}");
     ctl.fails(&archive.words("verify", &["--from-rev=4"]), "the archive is incomplete").await?;
-    ctl.fails(&archive.words("verify", &["--from-rev=5"]), "no point of that range").await?;
+    ctl.fails(&archive.words("verify", &["--from-rev=5"]), "no point in that range").await?;
     while let Ok(base) = find(&archive, "base", 1) {
         fs::remove_file(base)?;
     }

@@ -36,7 +36,7 @@ pub async fn hole_is_reported_and_healed(ctx: TestContext) -> Result<Verdict> {
     // Names do not show this damage, so only `check` finds it.
     let damaged = archive.put(&client, "damaged", "").await?;
     fs::write(find(&archive, "log", damaged)?, "damaged")?;
-    ctl.fails("archive check", "`archive base` replaces them").await?;
+    ctl.fails("archive check", "run `archive base` to upload").await?;
     ensure!(ctl.json("archive base -w json").await?["revision"] == damaged);
     ctl.succeeds("archive check").await?;
     ctl.fails("archive check elsewhere", "is read as the local directory").await?;

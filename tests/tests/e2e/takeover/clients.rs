@@ -117,7 +117,7 @@ pub async fn leases_last_while_a_voter_runs_etcd(ctx: TestContext) -> Result<Ver
     let ttl_s: i64 = SHORT_TTL.as_secs().try_into()?;
     let grant = async || client.put_leased("leased", client.grant(0, ttl_s).await?.id).await;
     cluster.members[0].retry_until_ok(grant).await?;
-    let left_behind = ["MEND  take-over: m2 still runs etcd", "stop it now"];
+    let left_behind = ["MEND  take-over: m2 still runs etcd", "stop etcd on that member now"];
     let doctor = doctor_prints(&cluster.members[0], &[AS_ROOT.to_owned()], &left_behind).await;
     doctor.context("with one endpoint")?;
     // A slow host can only make this longer.

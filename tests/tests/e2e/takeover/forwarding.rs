@@ -177,8 +177,7 @@ pub async fn certificate_callers_are_not_forwarded(ctx: TestContext) -> Result<V
 
     let mut flags = certificates.authority.flags(&certificates.client);
     flags.push(AS_ROOT.to_owned());
-    doctor_prints(first, &flags, &["m0 runs Instar, forwards", "known only by certificate"])
-        .await?;
+    doctor_prints(first, &flags, &["m0 runs Instar, forwards", "only by certificate"]).await?;
 
     replace_the_rest(&mut cluster).await?;
     let first = &mut cluster.members[0];

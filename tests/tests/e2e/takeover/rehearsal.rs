@@ -131,7 +131,13 @@ pub async fn rehearsal_passes_only_what_it_has_checked(ctx: TestContext) -> Resu
     until("etcd has stored its version", is_idle).await?;
     let before = Stored::of(member).await?;
     let brief = rehearse(&ctx, member, "--for=0s")?;
-    must_end(&ctx, replaying(&brief).await?, 1, &["etcd got none", "Verdict: incomplete"]).await?;
+    must_end(
+        &ctx,
+        replaying(&brief).await?,
+        1,
+        &["etcd received no writes", "Verdict: incomplete"],
+    )
+    .await?;
     for flags in ["--no-such-flag", "--auth-token=jwt,priv-key=missing,sign-method=RS256"] {
         must_end(&ctx, brief.spawn(flags)?, 1, &["would not start", "Verdict: failed"]).await?;
     }

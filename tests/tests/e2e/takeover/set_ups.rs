@@ -264,7 +264,7 @@ pub async fn rehearsal_finds_the_process_or_checks_the_description(
     for (arguments, parts) in [
         (&*by_directory, [PASSED, "Write pause"]),
         ("./etcd", [PASSED, "Write pause"]),
-        ("partial", ["Verdict: incomplete", "has another --bcrypt-cost"]),
+        ("partial", ["Verdict: incomplete", "has a different value for --bcrypt-cost"]),
         ("compose.yaml", ["Verdict: incomplete", "none of etcd's settings"]),
         ("missing", ["Verdict: incomplete", "no such file"]),
         ("--pid=0", ["Verdict: incomplete", "/proc/0/cmdline"]),
