@@ -201,7 +201,9 @@ pub enum ReadError {
     Version(u32),
     #[error("was deleted while the archive was being read")]
     Deleted,
-    #[error("has another digest than the replay of the log up to it")]
+    #[error(
+        "has a state digest that differs from the result of replaying the log up to that point"
+    )]
     Diverges,
     #[error("is truncated")]
     Truncated,

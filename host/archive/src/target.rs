@@ -37,7 +37,8 @@ impl std::fmt::Display for Target {
 pub enum PlanError {
     #[error("the archive has no objects; check the URL and --cluster")]
     Empty,
-    #[error("several histories could be meant; choose one with --cluster:\n  {}", .0.join("\n  "))]
+    #[error("the archive has several matching histories; choose one with --cluster:\n  \
+        {}", .0.join("\n  "))]
     Ambiguous(Vec<String>),
     #[error("the archive does not have the running cluster; check the URL, or give --cluster")]
     OtherCluster,

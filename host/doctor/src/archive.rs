@@ -38,7 +38,7 @@ pub fn archive(history: &pb::HistoryResponse) -> Vec<Finding> {
         let pb::ArchiveStatus { url, revision, lag_ms, .. } = latest;
         let lag_s = lag_ms / 1_000;
         found.push(if *revision == 0 {
-            let advice = "its first base is being uploaded: run this again in a moment";
+            let advice = "its first base snapshot is being uploaded: run this again in a moment";
             Finding::Problem(format!("the archive at {url} restores nothing yet"), advice)
         } else {
             let point = format!("has revision {revision} ready to restore");
@@ -63,8 +63,8 @@ fn problems(name: &str, status: &pb::ArchiveStatus) -> Vec<Finding> {
                       and the member keeps retrying";
         found.push(Finding::Problem(format!("{lag}: {error}"), advice));
     } else if is_late {
-        let advice = "a base may still be uploading; otherwise check the leader's link to \
-                      the archive, and that all members reach the same archive";
+        let advice = "a base snapshot may still be uploading; otherwise check the leader's \
+            connection to the archive, and that all members reach the same archive";
         found.push(Finding::Problem(lag, advice));
     }
     if !gap.is_empty() {

@@ -76,14 +76,16 @@ fn start_flags(members: &[pb::UpgradeMember]) -> Vec<Finding> {
         if flags.forces_new_cluster {
             found.push(Finding::Problem(
                 format!("member {name} still runs with --force-new-cluster"),
-                "remove the flag and restart it: if it starts while the others are down, it removes them",
+                "remove the flag and restart the member: if it starts with the flag while the \
+                 other members are down, it removes them from the cluster",
             ));
         }
         if !flags.unlisted_voters.is_empty() {
             let voters = flags.unlisted_voters.join(", ");
             found.push(Finding::Problem(
                 format!("the --initial-cluster of member {name} lacks the voters {voters}"),
-                "list all voters there, and restart it: without its data, it can ask only those that it lists",
+                "list all voters in that flag, and restart the member: if it loses its data, it \
+                 can contact only the members in that list",
             ));
         }
     }
@@ -95,7 +97,8 @@ fn foreign_call(member: &pb::UpgradeMember) -> Option<Finding> {
     (!call.is_empty()).then(|| {
         Finding::Problem(
             format!("another cluster expects one of its members at the address of {name}: {call}"),
-            "if both serve, clients write to either: stop the members whose history you do not want",
+            "if both clusters serve requests, clients may write to either one: stop the members \
+             whose history you do not want",
         )
     })
 }
@@ -175,19 +178,24 @@ fn life_cycle(machines: &pb::Machines) -> Vec<Finding> {
     let dry_run = machines.component(&machines.active).and_then(pb::Component::dry_run);
     match dry_run.filter(|it| it.status() == pb::dry_run::Status::Failed) {
         Some(failed) => found.push(Finding::Problem(
-            format!("the dry run of state machine {active} has failed: {}", one_line(&failed.detail)),
+            format!(
+                "the dry run of state machine {active} has failed: {}",
+                one_line(&failed.detail)
+            ),
             "run `instarctl machine rollback` now, before a member restarts",
         )),
         None if machines.on_probation => found.push(Finding::Problem(
             format!("state machine {active} is on probation"),
-            "run `instarctl machine finalise` once you trust it, or `machine rollback`; until then each write costs more",
+            "run `instarctl machine finalise` once you trust it, or `machine rollback`; until then \
+             each write uses more CPU time",
         )),
         None => {}
     }
     if let Some(rollback) = machines.automatic_rollback() {
         found.push(Finding::Problem(
             format!("state machine {rollback}"),
-            "its rules no longer apply: deploy a fixed one, or keep the active one with `instarctl machine finalise --expect DIGEST`",
+            "the rules of the rolled-back state machine no longer apply: deploy a fixed version, \
+             or keep the active one with `instarctl machine finalise --expect DIGEST`",
         ));
     }
     match &machines.migration {
@@ -196,7 +204,7 @@ fn life_cycle(machines: &pb::Machines) -> Vec<Finding> {
         }
         Some(pb::Migration { failure, steps, .. }) => found.push(Finding::Problem(
             format!("the schema migration has stopped at step {steps}: {}", one_line(failure)),
-            "deploy a fixed state machine with the same schema and tables, which resumes it",
+            "to resume the migration, deploy a fixed state machine with the same schema and tables",
         )),
         None => {}
     }
@@ -208,8 +216,12 @@ fn life_cycle(machines: &pb::Machines) -> Vec<Finding> {
     }
     if !machines.maintenance_failure.is_empty() {
         found.push(Finding::Problem(
-            format!("state machine {active} fails on a maintenance step: {}", one_line(&machines.maintenance_failure)),
-            "no compaction can end: run `instarctl machine repair`, and if that finds nothing, deploy a fixed state machine",
+            format!(
+                "state machine {active} fails on a maintenance step: {}",
+                one_line(&machines.maintenance_failure)
+            ),
+            "compactions cannot finish: run `instarctl machine repair`, and if that finds nothing, \
+             deploy a fixed state machine",
         ));
     }
     found
@@ -224,8 +236,8 @@ fn module(module: &pb::ModuleStatus) -> Vec<Finding> {
     let mut found = vec![if module.disabled_by_failures {
         Finding::Problem(
             format!("module {name} was disabled because it {failing}"),
-            "requests bypass it: fix it and run `instarctl module activate`, or run `module \
-             remove`",
+            "requests bypass the module: fix it and run `instarctl module activate`, or run \
+             `module remove`",
         )
     } else if !module.enabled {
         Finding::Ok(format!("module {name} is disabled"))
@@ -282,13 +294,14 @@ fn usage(name: &str, usage: &pb::ModuleUsage) -> Vec<Finding> {
     if !contents.gauges_failure.is_empty() {
         found.push(Finding::Problem(
             format!("gauges of module {name} are missing: {}", one_line(&contents.gauges_failure)),
-            "alerts on them cannot fire: fix the module's query, and keep counts in a row instead of counting rows",
+            "alerts on these gauges cannot fire: fix the module's query `instar.gauges`; if it \
+             counts rows, store a running count instead",
         ));
     }
     if contents.request_id_bytes >= MODULE_REQUEST_TABLE_BYTES / 4 * 3 {
         found.push(Finding::Problem(
             format!(
-                "module {name} keeps {} of results for request IDs, and one user may have {}",
+                "module {name} keeps {} of results for request IDs, and the limit per user is {}",
                 size(contents.request_id_bytes as f64),
                 size(MODULE_REQUEST_TABLE_BYTES as f64)
             ),

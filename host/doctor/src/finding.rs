@@ -78,8 +78,8 @@ pub fn ranked(found: Vec<Finding>, is_explained: bool) -> Vec<Finding> {
             Finding::Failed(summary) if is_explained => Finding::NotChecked(summary),
             Finding::Failed(summary) => {
                 is_explained = true;
-                let advice = "the member should have answered: run the checks again, and if this \
-                              stays, see its log";
+                let advice = "the member should have answered: run the checks again, and if the \
+                    problem persists, see its log";
                 Finding::Problem(summary, advice)
             }
             finding => finding,

@@ -31,52 +31,55 @@ pub async fn load<E: CheckError, F: Future<Output = Result<pb::TopResponse, E>>>
     history: &pb::HistoryResponse,
     quota_bytes: i64,
 ) -> Vec<Finding> {
-    let checked = async {
-        let clients = top(first(By::Client, Sort::Work)).await?;
-        let total = clients.total.unwrap_or_default();
-        let missing = clients.members.iter().filter(|member| !member.error.is_empty());
-        let unreported = |it: &pb::LoadMember| {
-            failed(&format!("the load of {}", member_name(it)), it.error.as_str())
-        };
-        let mut found = Vec::from_iter(missing.map(unreported));
-        let heaviest = culprit(&top, Sort::Work, clients).await?;
-        let mut finding = overload(&total, &heaviest);
-        if matches!(finding, Finding::Problem(..)) {
-            let sort = if total.refused > 0.0 { Sort::Refused } else { Sort::QueueTime };
-            let clients = top(first(By::Client, sort)).await?;
-            // Rates can be compared only within one response: each covers its own period.
+    let checked =
+        async {
+            let clients = top(first(By::Client, Sort::Work)).await?;
             let total = clients.total.unwrap_or_default();
-            let held_back = culprit(&top, sort, clients).await?;
-            finding = own_limit(&total, &heaviest.0, &held_back).unwrap_or(finding);
-        }
-        found.push(finding);
-        if total.lag >= LAG {
-            let clients = top(first(By::Client, Sort::Lag)).await?;
-            let (_, names) = culprit(&top, Sort::Lag, clients).await?;
-            found.push(Finding::Problem(
-                format!("watchers lag by up to {} revisions: those of {names}", total.lag),
+            let missing = clients.members.iter().filter(|member| !member.error.is_empty());
+            let unreported = |it: &pb::LoadMember| {
+                failed(&format!("the load of {}", member_name(it)), it.error.as_str())
+            };
+            let mut found = Vec::from_iter(missing.map(unreported));
+            let heaviest = culprit(&top, Sort::Work, clients).await?;
+            let mut finding = overload(&total, &heaviest);
+            if matches!(finding, Finding::Problem(..)) {
+                let sort = if total.refused > 0.0 { Sort::Refused } else { Sort::QueueTime };
+                let clients = top(first(By::Client, sort)).await?;
+                // Rates can be compared only within one response: each covers its own period.
+                let total = clients.total.unwrap_or_default();
+                let held_back = culprit(&top, sort, clients).await?;
+                finding = own_limit(&total, &heaviest.0, &held_back).unwrap_or(finding);
+            }
+            found.push(finding);
+            if total.lag >= LAG {
+                let clients = top(first(By::Client, Sort::Lag)).await?;
+                let (_, names) = culprit(&top, Sort::Lag, clients).await?;
+                found.push(Finding::Problem(
+                format!("watchers lag by up to {} revisions; the slowest belong to \
+                    {names}", total.lag),
                 "see `top --sort lag`; that client reads its events too slowly, or has stopped: \
                  restart it, or let it watch fewer keys",
             ));
-        }
-        if let Some((rate, seconds)) = history.members.iter().find_map(|it| growth(it, quota_bytes))
-        {
-            let clients = top(first(By::Client, Sort::BytesIn)).await?;
-            let (usage, names) = culprit(&top, Sort::BytesIn, clients).await?;
-            let rate = size(rate);
-            let minutes = (seconds / 60.0).ceil();
-            let writes = size(usage.bytes_in);
-            found.push(Finding::Problem(
+            }
+            if let Some((rate, seconds)) =
+                history.members.iter().find_map(|it| growth(it, quota_bytes))
+            {
+                let clients = top(first(By::Client, Sort::BytesIn)).await?;
+                let (usage, names) = culprit(&top, Sort::BytesIn, clients).await?;
+                let rate = size(rate);
+                let minutes = (seconds / 60.0).ceil();
+                let writes = size(usage.bytes_in);
+                found.push(Finding::Problem(
                 format!(
-                    "the data grows by {rate}/s, and fills the quota in {minutes} min: most, \
-                     {writes}/s, now comes from {names}"
+                    "the data grows by {rate}/s, and fills the quota in {minutes} min; the largest \
+                     share of the writes, {writes}/s, comes from {names}"
                 ),
                 "see `top --by size`; if history grows, compact more often \
                  (--auto-compaction-retention); otherwise stop that client, or delete keys",
             ));
-        }
-        Ok(found)
-    };
+            }
+            Ok(found)
+        };
     checked.await.unwrap_or_else(|why: E| vec![failed("the load", why)])
 }
 
@@ -173,11 +176,12 @@ pub fn space(sizes: &pb::SizesResponse, modules: &[pb::ModuleStatus]) -> Finding
         return Finding::Problem(
             format!("{percent:.0} % of the data is in the module {}: {}", module.name, size(bytes)),
             if contents.is_some_and(|it| it.request_id_bytes > it.private_bytes) {
-                "most of it is the results of calls with a request ID, which expire after ten \
-                 minutes: wait for that, and omit the ID from calls with large results"
+                "most of the module's data is stored results of calls with a request ID: wait ten \
+                 minutes for them to expire, and omit the ID from calls with large results"
             } else {
-                "a compaction does not free it: use the module's own procedures, such as `purge` of \
-                 `queue`, or raise --quota-backend-bytes; `top --by size` has the details"
+                "a compaction does not free a module's data: use the module's own procedures, such \
+                 as `purge` of `queue`, or raise --quota-backend-bytes; `top --by size` has the \
+                 details"
             },
         );
     }
@@ -299,9 +303,9 @@ mod tests {
         let expected = [
             "overload: requests wait 50 ms on average, and 0.0 per second are refused; 100 % of \
              the load is from alice (app/1) on /a/",
-            "watchers lag by up to 5000 revisions: those of alice (app/1) on /a/",
-            "the data grows by 100.0 kB/s, and fills the quota in 274 min: most, 100.0 kB/s, now \
-             comes from alice (app/1) on /a/",
+            "watchers lag by up to 5000 revisions; the slowest belong to alice (app/1) on /a/",
+            "the data grows by 100.0 kB/s, and fills the quota in 274 min; the largest share of \
+             the writes, 100.0 kB/s, comes from alice (app/1) on /a/",
         ];
         assert_eq!(problems(strained, history(|seconds| f64::from(seconds) / 10.0)), expected);
     }

@@ -206,7 +206,8 @@ pub fn disagreements(statuses: &[&pb::StatusResponse]) -> Vec<Finding> {
 
 pub fn even_voters<'a>(members: impl IntoIterator<Item = &'a pb::Member>) -> Option<Finding> {
     let voters = members.into_iter().filter(|member| !member.is_learner).count();
-    let advice = "an even number of voters tolerates no more failures than one fewer: add or remove a member";
+    let advice = "an even number of voters adds no fault tolerance (4 voters tolerate one failure, \
+        as 3 do): add or remove a member";
     if voters == 0 || voters % 2 == 1 {
         return None;
     }

@@ -112,7 +112,7 @@ fn absence(
         }
         _ if listed.name.is_empty() => (
             format!("{name} was never started"),
-            "start or remove it: until then it counts as a failed voter",
+            "start that member, or remove it: until then it counts as a failed voter",
         ),
         _ if error.contains(" has history ") => (
             format!("{name} has another history: {error}"),
@@ -212,8 +212,8 @@ pub(crate) fn large_packets(
     let evidence = evidence.first()?;
     Some(Finding::Problem(
         format!("the network loses large packets between {}: {evidence}", describe(&pairs)),
-        "an MTU is wrong: compare those of the interfaces, tunnels and overlay networks on the way, and \
-         let ICMP through",
+        "an MTU is wrong: compare the MTUs of the interfaces, tunnels and overlay networks between \
+         the members, and allow ICMP in the firewalls",
     ))
 }
 

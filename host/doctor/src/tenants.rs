@@ -24,7 +24,7 @@ pub fn tenants(
     }
     let mut found = Vec::from_iter(tenants_exceed_quota(listed, modules, quota_bytes));
     if !listed.is_enforced {
-        let summary = "authentication is off, so the limits of the tenants do not hold".to_owned();
+        let summary = "authentication is off, so the tenants' limits are not enforced".to_owned();
         found.push(Finding::Problem(summary, "run `instarctl auth enable`"));
     }
     found.extend(problem(
@@ -43,12 +43,13 @@ pub fn tenants(
     found.extend(problem(
         "tenants whose deletion has not ended",
         listed.tenants.iter().filter(|it| it.is_deleting).map(name),
-        "unless it is still running, repeat `instarctl tenant delete`",
+        "unless the deletion is still running, repeat `instarctl tenant delete`",
     ));
     found.extend(problem(
         "tenants without a user",
         listed.tenants.iter().filter(|it| it.users.is_empty() && !it.is_deleting).map(name),
-        "grant each one's role to a user; if the role was deleted, run `instarctl tenant delete --keep-keys` and `tenant create`",
+        "grant each tenant's role to a user; if the role was deleted, run `instarctl tenant delete \
+         --keep-keys` and `tenant create`",
     ));
     if !listed.limits_modules {
         let with_module = |it: &pb::Tenant| {
@@ -62,7 +63,7 @@ pub fn tenants(
     }
     if found.is_empty() {
         let summary = format!(
-            "all tenants ({}) are within their limits, and those within the quota",
+            "all tenants ({}) are within their limits, and the limits together fit in the quota",
             listed.tenants.len()
         );
         found.push(Finding::Ok(summary));
@@ -102,7 +103,9 @@ pub fn tenants_exceed_quota(
     let quota = u128::try_from(quota_bytes).ok().filter(|quota| (1..most).contains(quota))?;
     Some(Finding::Problem(
         format!(
-            "the tenants may use {} MiB together, with the tenth for updates and their modules, but the quota is {} MiB: if they fill it, nobody can write",
+            "the tenants may use {} MiB together, including their data in modules and the 10 % by \
+             which updates may exceed a limit, but the quota is {} MiB: if they fill the quota, no \
+             client can write",
             most >> 20,
             quota >> 20
         ),
@@ -121,8 +124,9 @@ pub fn tenants_overlap(
         .flat_map(|tenant| tenant.overlaps.iter().map(move |it| (&tenant.name, it)));
     problem(
         "tenants can read or write each other's keys",
-        all.filter(|(name, it)| concerns(name) || concerns(&it.tenant))
-            .map(|(name, it)| format!("{name} those of {} (by the role {:?})", it.tenant, it.role)),
+        all.filter(|(name, it)| concerns(name) || concerns(&it.tenant)).map(|(name, it)| {
+            format!("{name} can access the keys of {} (by the role {:?})", it.tenant, it.role)
+        }),
         "see `instarctl role get ROLE`, and revoke that permission",
     )
 }

@@ -24,7 +24,7 @@ pub fn zones(cluster: &ClusterStatus, measured: &RoundTripsResponse) -> Vec<Find
         zones.entry(&member.zone).or_default().push(member);
     }
     let unplaced = zones.remove("").map(|members| {
-        let advice = "give every member a --zone, or the checks of zones leave it out";
+        let advice = "give every member a --zone, because the zone checks skip members without one";
         Finding::Problem(format!("no zone is set for {}", describe(&members)), advice)
     });
     let listed = zones.iter().map(|(zone, members)| format!("zone {zone}: {}", describe(members)));
@@ -94,9 +94,10 @@ fn losses(cluster: &ClusterStatus, zones: &BTreeMap<&str, Vec<&MemberStatus>>) -
         match (left == all || responding >= needed, left >= needed) {
             (true, _) => None,
             (false, true) => Some(Finding::Problem(summary, "start the voters that are down")),
-            (false, false) if zones.len() >= ENOUGH_ZONES => {
-                Some(Finding::Problem(summary, "spread the voters so that no zone has half"))
-            }
+            (false, false) if zones.len() >= ENOUGH_ZONES => Some(Finding::Problem(
+                summary,
+                "spread the voters so that each zone has fewer than half of them",
+            )),
             (false, false) => Some(Finding::Ok(format!("{summary}; only a third zone would help"))),
         }
     };

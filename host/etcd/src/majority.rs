@@ -88,7 +88,7 @@ impl Count {
     /// What the operator should do next. `on_etcd` names the members that do not run Instar.
     pub fn next_step(&self, on_etcd: &[String]) -> String {
         if self.replaced() < self.replaceable() {
-            "replace one voter, which leaves etcd its quorum".to_owned()
+            "replace one voter, so that etcd keeps its quorum".to_owned()
         } else {
             // An etcd member that is left running would keep its clients, but could not serve them. Do not
             // wait for the leader to exit: it tries to transfer leadership for 7 s, which would add to the

@@ -24,14 +24,15 @@ use crate::limits;
 
 /// What to do about a lost quorum.
 pub const QUORUM_ADVICE: &str = "Start the missing members with their data, and check that their \
-    volumes are mounted. Only if a majority is lost for good, stop all members. Then start the one \
-    with the highest index once with --force-new-cluster, or restore a backup on all of them";
+    volumes are mounted. Only if a majority is lost for good, stop all members. Then start the \
+    member with the highest index once with --force-new-cluster, or restore a backup on all of \
+    them";
 const FOREIGN_ADVICE: &str = "This member's data is unchanged. If the other history is the one that \
     you want, move this member's data directory away and add it to that cluster as a new member. \
     Otherwise stop the members that have the other history";
 /// What to do if a peer URL answers only with HTTP/1.
-const HTTP2_ADVICE: &str = "Let a proxy between members pass TCP or gRPC through. If etcd runs \
-    there, start Instar in its place";
+const HTTP2_ADVICE: &str = "If a proxy is between the members, configure it to pass TCP or gRPC \
+    through. If etcd runs at that URL, start Instar in its place";
 const UNREACHED_ADVICE: &str = "If this member has moved, run `instarctl member update` with its new \
     peer URLs, through another member. Otherwise check that the others can resolve and connect to those URLs";
 /// How many surveys in a row must find no quorum. Members that start together miss the first.

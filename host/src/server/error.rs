@@ -61,7 +61,7 @@ pub enum ServerError {
          the leader: the data directory is an older copy, or the disk has lost writes; {REPLACE_MEMBER}"
     )]
     LostEntry(u64),
-    #[error("it was admitted, but has received nothing from the cluster")]
+    #[error("this member was admitted, but has received nothing from the cluster")]
     NeverJoined,
     #[error(transparent)]
     Refused(#[from] Refused),

@@ -208,8 +208,9 @@ fn check_name(config: &Config, own_id: u64, state: &State) -> Result<(), ServerE
     {
         tracing::warn!(
             peer_urls = own.peer_urls.join(","),
-            "the cluster expects this member at other URLs than --initial-advertise-peer-urls; if it \
-             has moved, run `instarctl member update`, or without a quorum start it at these again"
+            "the cluster expects this member at other URLs than --initial-advertise-peer-urls; if \
+             the member has moved, run `instarctl member update`; if there is no quorum for that, \
+             restart the member at the expected URLs"
         );
     }
     Ok(())

@@ -74,9 +74,9 @@ pub enum Refused {
     )]
     SetAside,
     #[error(
-        "--force-new-cluster would begin a second cluster at the addresses of one that runs; remove \
-         the flag, or first stop the other members. If this is a copy, give it its own \
-         --initial-advertise-peer-urls"
+        "--force-new-cluster would begin a second cluster at the addresses of a running cluster; \
+         remove the flag, or first stop the other members. If this member runs on a copy of a data \
+         directory, give it its own --initial-advertise-peer-urls"
     )]
     ClusterRuns,
 }

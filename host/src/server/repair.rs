@@ -21,7 +21,8 @@ use super::error::ServerError;
 use crate::limits;
 use crate::startup::settings::local_identity;
 
-const DETECTED: &str = "the state is damaged; this member serves nothing until it has a peer's";
+const DETECTED: &str = "the state is damaged; this member serves nothing until it has fetched the \
+    state from a peer";
 const FAILED: &str = "the damaged state is not repaired yet; retrying";
 
 /// Exponential backoff between attempts.

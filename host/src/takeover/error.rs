@@ -9,8 +9,8 @@ use instar_raft::RepairError;
 
 use crate::startup::StartupError;
 
-const FOR_A_COPY: &str = "to try Instar, run `instarctl rehearse` beside etcd; to serve a copy as a \
-    separate cluster, add --force-new-cluster";
+const FOR_A_COPY: &str = "to try Instar, run `instarctl rehearse` on the host where etcd runs; to \
+    serve a copy as a separate cluster, add --force-new-cluster";
 
 #[derive(Debug, thiserror::Error)]
 pub enum TakeoverError {
@@ -36,9 +36,9 @@ pub enum TakeoverError {
     )]
     OtherAddress(String),
     #[error(
-        "cannot take over etcd's data: --force-new-cluster is set, and would split this member from the \
-         other voters ({others}); remove the flag, or if those voters are lost for good, first start etcd \
-         once with it"
+        "cannot take over etcd's data: --force-new-cluster is set, and would split this member \
+         from the other voters ({others}); remove the flag, or if those voters are lost for good, \
+         first start etcd once with that flag"
     )]
     Forced { others: usize },
     #[error(
@@ -56,9 +56,9 @@ pub enum TakeoverError {
     Join(RepairError),
     #[error(
         "cannot join the members that took over from etcd: they count most of etcd's voters as \
-         learners, so an earlier Instar took over without a majority, and both may have accepted \
-         writes; start etcd here again, stop the members that run Instar, and go back to etcd on \
-         them (see docs/takeover.md)"
+         learners. An earlier release of Instar therefore took over without a majority, and both \
+         etcd and Instar may have accepted writes. Start etcd here again, stop the members that \
+         run Instar, and go back to etcd on them (see docs/takeover.md)"
     )]
     Split,
     #[error(

@@ -128,7 +128,8 @@ async fn operator_is_told_what_limits_do_not_cover(ctx: TestContext) -> Result<V
     ctl.fails("tenant create dark --prefix /red/dark/", r#"red has the prefix "/red/""#).await?;
     ctl.succeeds("module install counter --mount /red/count/").await?;
     ctl.succeeds("role grant-permission red read /b /c").await?;
-    let (created, overlap) = (ctl.run("tenant create blue").await?, "red those of blue");
+    let (created, overlap) =
+        (ctl.run("tenant create blue").await?, "red can access the keys of blue");
     ensure!(created.stderr.contains(overlap), "{created:?}");
     ctl.doctor_says(overlap).await?;
     ctl.succeeds("tenant delete blue --yes").await?;

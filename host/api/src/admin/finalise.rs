@@ -30,8 +30,8 @@ pub fn check_not_rolled_back(machines: &pb::Machines) -> Result<(), RequestError
     let Some(rollback) = machines.automatic_rollback() else { return Ok(()) };
     let (title, name) = (machines.title(&machines.active), digest_name(&machines.active));
     let message = format!(
-        "{rollback}. Deploy a fixed one, or keep {title} with `instarctl machine finalise --expect \
-         {name}`"
+        "{rollback}. Deploy a fixed state machine, or keep {title} with `instarctl machine \
+         finalise --expect {name}`"
     );
     Err(reject(FAILED_PRECONDITION, message))
 }
@@ -144,8 +144,8 @@ fn no_proof(shared: &Shared, incomplete: Option<&pb::DryRun>) -> RequestError {
     *shared.dry_run_request.lock() = None;
     let why = incomplete.map_or("no member has completed one", |it| &it.detail);
     let message = format!(
-        "the migration cannot be undone, and it has no complete dry run: {why}. Remove the cause; or \
-         try it with `machine test --from-backup`, and finalise with --force"
+        "the migration cannot be undone, and it has no complete dry run: {why}. Remove the cause; \
+         or test the migration with `machine test --from-backup`, and finalise with --force"
     );
     reject(FAILED_PRECONDITION, message)
 }

@@ -64,7 +64,7 @@ fn voters_to_leave_out(shared: &Shared, names: &[String]) -> Result<Vec<u64>, Re
     if 2 * ids.len() >= voters.len() {
         return Err(reject(
             FAILED_PRECONDITION,
-            "a quorum must prepare the machine: leave out fewer members",
+            "a quorum must prepare the machine: name fewer members in --without-member",
         ));
     }
     Ok(Vec::from_iter(ids))
@@ -130,8 +130,8 @@ pub async fn repair(
         if left.invalid_rows == 0 || left.invalid_rows >= before {
             let fault = left.examples.first().unwrap_or(&left.derived_fault);
             let message = format!(
-                "the active state machine causes a fault that a repair does not cure; deploy a \
-                 correct one, and repair again: {fault}"
+                "the active state machine causes a fault that a repair does not fix; deploy a \
+                 correct state machine, and repair again: {fault}"
             );
             return Err(reject(FAILED_PRECONDITION, message));
         }
@@ -187,8 +187,8 @@ pub async fn put(
     handle.read_index().await?;
     let active = shared.machines.active().digest();
     if machine.needs_interface_3() && machine.digest() != active {
-        let these =
-            "state machines for version 3 of the interface, as on the library 1.0.6 or later,";
+        let these = "state machines for version 3 of the interface, such as those built on the \
+            library 1.0.6 or later,";
         upgrade::require(shared, |rules| rules.accepts_interface_3, these)?;
     }
     if let Some(component) = shared.machines.component(&active) {
@@ -241,7 +241,10 @@ async fn wait_until_ready(
             let name = digest_name(&digest);
             return Err(reject(
                 NOT_FOUND,
-                format!("{name} is missing or not fully uploaded: put it first"),
+                format!(
+                    "{name} is missing or not fully uploaded: put it first, with `instarctl \
+                     machine put`"
+                ),
             ));
         };
         check_obstacle(component)?;

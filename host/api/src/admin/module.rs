@@ -190,8 +190,8 @@ pub async fn configure(
     upgrade::require(shared, |rules| rules.modules.has_settings, "module settings")?;
     let Some(slot) = slot(shared, &name)? else {
         let message = format!(
-            "there is no activated module {name:?}: `instarctl module activate` takes the same \
-             settings"
+            "there is no activated module {name:?}: pass these settings to `instarctl module \
+             activate` instead"
         );
         return Err(reject(NOT_FOUND, message));
     };
@@ -329,11 +329,14 @@ async fn newest(shared: &Shared, name: &str) -> Result<Bytes, RequestError> {
     let components = wait_named(shared).await?;
     // The component without a name may be the version that the operator means.
     if components.iter().any(is_unnamed) {
-        let message = "no voter has compiled the module in time: try again, or name its digest";
+        let message = "no voter has compiled the module in time: try again, or pass its digest in \
+            --digest";
         return Err(reject(DEADLINE_EXCEEDED, message));
     }
     let found = components.into_iter().rfind(|it| it.name == name);
-    let message = format!("no component has been uploaded for module {name:?}: put one first");
+    let message = format!(
+        "no component has been uploaded for module {name:?}: upload one with `instarctl module put`"
+    );
     found.map(|it| it.digest).ok_or_else(|| reject(NOT_FOUND, message))
 }
 
@@ -363,8 +366,10 @@ async fn prepare(shared: &Shared, digest: &Bytes) -> Result<(), RequestError> {
         let component = modules.components.iter().find(|it| it.digest == *digest);
         let Some(component) = component.filter(|it| it.received_bytes == it.size_bytes) else {
             let name = digest_name(digest);
-            let message =
-                format!("the module {name} is missing or not fully uploaded: put it first");
+            let message = format!(
+                "the module {name} is missing or not fully uploaded: put it first, with `instarctl \
+                 module put`"
+            );
             return Err(reject(NOT_FOUND, message));
         };
         if !component.refusal.is_empty() {

@@ -40,7 +40,10 @@ pub async fn begin(
     let is_there = instar_apply::blobs(&*view).map_err(unavailable)?.contains_key(&digest);
     let compiled = if is_there { shared.machines.compiled(&digest) } else { None };
     let Some(machine) = compiled else {
-        let message = format!("{name} is not ready on this member: put and prepare it first");
+        let message = format!(
+            "{name} is not ready on this member: run `instarctl machine put` and `machine prepare` \
+             first"
+        );
         return Err(reject(FAILED_PRECONDITION, message));
     };
     let slots = instar_apply::slots(&*view).map_err(unavailable)?;

@@ -45,8 +45,9 @@ pub async fn check_keeps_tenants(shared: &Shared, digest: &[u8]) -> Result<(), R
     if (Standby { machine, views: shared.views.clone() }).query_local(&list).is_ok() {
         return Ok(());
     }
-    let message = "this machine knows no tenants, and would end their limits: run `instarctl machine update` in \
-                   its project, or `instarctl tenant delete --keep-keys` for each first";
+    let message = "this state machine does not support tenants, so their limits would no longer \
+        apply: run `instarctl machine update` in its project, or first run `instarctl tenant \
+        delete --keep-keys` for each tenant";
     Err(reject(FAILED_PRECONDITION, message))
 }
 

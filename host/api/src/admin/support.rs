@@ -69,8 +69,8 @@ pub(crate) async fn stored_component(
         let kind = if for_module { "module" } else { "machine" };
         let name = instar_storage::host_table::digest_name(&digest);
         let message = format!(
-            "the {kind} {name} is missing or not fully uploaded: `instarctl {kind} list` shows \
-             those there are"
+            "the {kind} {name} is missing or not fully uploaded: `instarctl {kind} list` shows the \
+             uploaded components"
         );
         reject(NOT_FOUND, message)
     })

@@ -76,7 +76,8 @@ impl Unidentified {
         tracing::warn!(
             address = ip(connection).map_or_else(|| "unix".to_owned(), |ip| ip.to_string()),
             advice = "stop that client, or give it a user with a role",
-            "closed a connection without a known user: its address or this member has too many"
+            "closed a connection without a known user: there are too many such connections from \
+             its address, or on this member"
         );
     }
 }

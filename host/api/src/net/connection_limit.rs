@@ -38,9 +38,9 @@ impl ConnectionLimit {
         }
         if permit.is_none() {
             let advice = if self.limit < limits::CLIENT_CONNECTIONS {
-                "find the client that leaks them, or raise the limit on open files"
+                "find the client that leaks connections, or raise the limit on open files"
             } else {
-                "find the client that leaks them, or spread the clients over more members"
+                "find the client that leaks connections, or spread the clients over more members"
             };
             tracing::warn!(limit = self.limit, advice, "rejected a client: too many connections");
         }

@@ -80,8 +80,10 @@ pub(crate) async fn follow<C>(
     };
     let Some(mut follower) = service.load.requests.follow(filter) else {
         let most = limits::REQUEST_LOG_FOLLOWERS;
-        let message =
-            format!("instar: {most} clients follow this member already: stop one of them");
+        let message = format!(
+            "instar: {most} clients already follow this member's requests, as `instarctl top \
+             --follow` does: stop one of them"
+        );
         return Ok(Err(Status::new(Code::ResourceExhausted, message)));
     };
     responses.send(Frame::message(&pb::FollowResponse::default())).await?;

@@ -103,7 +103,7 @@ pub(crate) async fn logs<C: AdminBackend>(
     let Some(telemetry) = service.backend.module_telemetry() else { return Ok(Ok(())) };
     if !telemetry.modules().contains(&request.name) && is_unknown(service, &request.name).await {
         let message = format!(
-            "instar: there is no module {:?}: `instarctl module list` shows those there are",
+            "instar: there is no module {:?}: `instarctl module list` shows the existing modules",
             request.name
         );
         return Ok(Err(Status::new(Code::NotFound, message)));

@@ -194,7 +194,10 @@ pub enum ConfigError {
     NotEphemeral(&'static str),
     #[error("--ephemeral picks a free port, so --{advertised} needs --{listened}")]
     EphemeralUrl { advertised: &'static str, listened: &'static str },
-    #[error("--{flag} needs --{prefix}trusted-ca-file, or no certificate is asked for")]
+    #[error(
+        "--{flag} needs --{prefix}trusted-ca-file: without a CA, the server does not ask for a \
+         certificate"
+    )]
     NoCertificateToCheck { flag: &'static str, prefix: &'static str },
     #[error("--{flag}: unexpected TLS version {version:?} (must be one of: TLS1.2, TLS1.3)")]
     TlsVersion { flag: &'static str, version: String },

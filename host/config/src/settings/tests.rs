@@ -682,7 +682,8 @@ fn invalid_tls_flags_are_rejected() {
         ),
         (
             &["--peer-auto-tls", "--peer-cert-allowed-uri=spiffe://a/b"],
-            "--peer-cert-allowed-uri needs --peer-trusted-ca-file, or no certificate is asked for",
+            "--peer-cert-allowed-uri needs --peer-trusted-ca-file: without a CA, the server \
+             does not ask for a certificate",
         ),
         (
             &["--tls-min-version=TLS1.1"],

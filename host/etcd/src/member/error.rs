@@ -4,8 +4,9 @@ use std::io;
 use std::path::PathBuf;
 
 /// The remedy for files that this member cannot use. The other members do not need them.
-const REPLACE: &str = "keep etcd running on the other members, replace this one with etcd \
-    (`member remove`, `member add`), and try again; without other members, restore a backup";
+const REPLACE: &str = "keep etcd running on the other members, replace this member with a new etcd \
+    member (`member remove`, `member add`), and try again; if there are no other members, restore \
+    a backup";
 
 #[derive(Debug, thiserror::Error)]
 pub enum MemberError {

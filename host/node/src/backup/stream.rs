@@ -71,8 +71,8 @@ impl Write for Queue {
         loop {
             if let Err(error) = self.view.check_pinned() {
                 let reason = format!(
-                    "the backup keeps overwritten data on disk, and {error}; read it faster, or from a \
-                     member with more space"
+                    "overwritten data stays on disk while the backup is read, and {error}; \
+                     download the backup faster, or from a member with more free space"
                 );
                 return Err(io::Error::new(ErrorKind::StorageFull, reason));
             }

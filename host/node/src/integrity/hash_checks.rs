@@ -125,8 +125,9 @@ impl HashChecks {
             tracing::error!(
                 member = format!("{member_id:x}"),
                 revision,
-                "the keys of this member differ from the majority's (0: there is no majority); stop it, delete \
-                 member/state.redb, start it, and run `alarm disarm`"
+                "the keys of the named member differ from the majority's (member 0 means that \
+                 there is no majority); stop that member, delete its member/state.redb, start it, \
+                 and run `alarm disarm`"
             );
             let alarm = Alarm { member_id, kind: AlarmKind::Corrupt };
             self.node.propose_unattended(kv_requests::raise(alarm));

@@ -204,9 +204,9 @@ impl Run<'_, '_> {
         });
         match space {
             Ok(()) => result,
-            Err(error) => {
-                Err(Unproven::Incomplete(format!("it keeps overwritten data on disk, and {error}")))
-            }
+            Err(error) => Err(Unproven::Incomplete(format!(
+                "overwritten data stays on disk during the dry run, and {error}"
+            ))),
         }
     }
 }

@@ -106,9 +106,11 @@ impl Admission {
         let cluster = self.handler.join_requirements()?;
         if !cluster.environment.is_empty() && !joiner.environments.contains(&cluster.environment) {
             let environment = cluster.environment;
-            return Err(
-                format!("the cluster runs in {environment}; start the leader's version").into()
-            );
+            return Err(format!(
+                "the cluster runs in {environment}; start this member with the release that the \
+                 leader runs"
+            )
+            .into());
         }
         if !cluster.architecture.is_empty() && cluster.architecture != request.architecture {
             let remedy = "until you run `instarctl upgrade finalise`";
@@ -209,8 +211,8 @@ impl Admission {
             return Ok(());
         }
         let urls = urls.join(",");
-        let remedy = "If that member is gone for good, run `instarctl member update` to give it this \
-                      one's peer URLs";
+        let remedy = "If that member is gone for good, run `instarctl member update` to change its \
+            peer URLs to those of this member";
         Err(Refusal::NotNow(match settings.new_address_delay {
             _ if claims_same_urls => format!(
                 "the leader does not reach this member at {urls}; check that this host has that address"

@@ -24,9 +24,9 @@ pub enum Place {
 /// Why a member gets no place.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoPlace {
-    #[error("member {0:?} has its peer URL; check --name, or remove that member")]
+    #[error("member {0:?} already has this member's peer URL; check --name, or remove that member")]
     UrlInUse(String),
-    #[error("other members have its name too; give each member a --name of its own")]
+    #[error("other members have this member's name too; give each member a --name of its own")]
     AmbiguousName,
 }
 

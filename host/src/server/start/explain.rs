@@ -25,8 +25,8 @@ const LOG_DISK: &str = "Mount the disk of --wal-dir. Only if that disk is lost f
 const ONE_CLUSTER: &str = "Stop the members of the cluster that you do not want, or correct \
     --initial-cluster";
 const ADDITION: &str = "If this is the right cluster, run `instarctl member add` for this member";
-const OWN_CLUSTER: &str = "This member's data is unchanged. If that is the data that you want, stop \
-    those members. Otherwise move this member's data directory away, and it joins them";
+const OWN_CLUSTER: &str = "This member's data is unchanged. To keep that data, stop the members of \
+    the other cluster. To join the other cluster instead, move this member's data directory away";
 const OWN_ADDRESS: &str = "Check --initial-advertise-peer-urls and --listen-peer-urls. If no other \
     host has this member's name, you can also move its data directory away";
 const ONE_FORCED_MEMBER: &str = "Remove --force-new-cluster from all members but one";
@@ -90,7 +90,7 @@ fn absent(peer: &Peer, facts: &Facts) -> Option<Absent> {
         ),
         Answer::Itself => ("has this member's own address", None),
         Answer::Empty { cluster_id, .. } if *cluster_id != facts.flags.cluster_id => {
-            ("has no data, and another --initial-cluster or --initial-cluster-token", None)
+            ("has no data, and a different --initial-cluster or --initial-cluster-token", None)
         }
         Answer::Empty { .. } if matches!(facts.disk, Disk::Empty) => return None,
         Answer::Empty { .. } => ("has no data", None),
@@ -109,8 +109,10 @@ fn reason(sign: Sign, facts: &Facts) -> String {
         (Sign::FlagExisting, _) => "it runs with --initial-cluster-state=existing".to_owned(),
         (Sign::FlagReplica, _) => "it runs with --auto-join-replica".to_owned(),
         (Sign::SetAside, _) => "its data directory has member.set-aside".to_owned(),
-        (Sign::EarlierLog, _) => "--wal-dir has a log of its data directory".to_owned(),
-        (Sign::Caller(id), _) => format!("member {id:x} of a running cluster has called it"),
+        (Sign::EarlierLog, _) => {
+            "--wal-dir has an existing log that belongs to this data directory".to_owned()
+        }
+        (Sign::Caller(id), _) => format!("member {id:x} of a running cluster has contacted it"),
         (Sign::ArchiveUnknown, Archive::Unknown(why)) => {
             format!("its archive cannot be listed ({why})")
         }
@@ -130,8 +132,9 @@ fn advice(sign: Sign) -> &'static str {
         }
         Sign::Caller(_) => {
             "Put the cluster's current voters into --initial-cluster. If only replicas are left, \
-             start one of them as a cluster of its own: see Quorum loss in the manual. If the caller \
-             is left from a cluster that you no longer want, stop it, and restart this member"
+             start one of them as a cluster of its own: see Quorum loss in the manual. If the \
+             member that made contact is left over from a cluster that you no longer want, stop \
+             it, and restart this member"
         }
         Sign::Archive => {
             "Start the missing members with their data, and check that their volumes are mounted. If \

@@ -174,7 +174,7 @@ impl<'a> Start<'a> {
     fn found(&self, incarnation: [u8; 16]) -> Result<Files, ServerError> {
         let config = self.config;
         if config.auto_join.is_some() {
-            tracing::info!("nothing says that the cluster exists; founding it");
+            tracing::info!("found no sign of an existing cluster; founding a new one");
         }
         let cluster_id = config.initial_cluster.cluster_id;
         disk::create(

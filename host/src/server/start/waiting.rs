@@ -158,7 +158,8 @@ impl Waiting<'_> {
         let reason = match survey.ask_to_join(&urls, join.member_id).await {
             Ok(response) => match response.outcome() {
                 Outcome::Joined => {
-                    let pb::JoinResponse { cluster_id, member_id, first_machine, reason, .. } = response;
+                    let pb::JoinResponse { cluster_id, member_id, first_machine, reason, .. } =
+                        response;
                     if !reason.is_empty() {
                         tracing::warn!("this member cannot replace itself later, because {reason}");
                     }
@@ -168,7 +169,11 @@ impl Waiting<'_> {
                     self.facts.still_answers = Some(response.member_id);
                     Refused::StillAnswers(response.member_id).to_string()
                 }
-                Outcome::NotAMember => "the leader does not know this member's name; one that runs 0.4.0 adds no replica".to_owned(),
+                Outcome::NotAMember => {
+                    "the leader does not know this member's name; a leader that runs 0.4.0 cannot \
+                     add a replica"
+                        .to_owned()
+                }
                 Outcome::NotNow => response.reason,
                 _ => "the leader has changed".to_owned(),
             },

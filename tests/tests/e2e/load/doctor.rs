@@ -45,7 +45,7 @@ pub async fn doctor_names_the_client_and_the_prefix(ctx: TestContext) -> Result<
     until("the quota is reached", async || Ok(root.put("/jobs/state", &value).await.is_err()))
         .await?;
     for expected in [
-        "revisions: those of root (stuck) on /jobs/",
+        "revisions; the slowest belong to root (stuck) on /jobs/",
         "100 % of the data is in /jobs/: 51 keys with 1.0 MB, and ",
         "most of the data is history: run `compaction`",
     ] {

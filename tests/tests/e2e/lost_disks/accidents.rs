@@ -55,7 +55,7 @@ pub async fn nothing_is_founded_while_a_cluster_shows(ctx: TestContext) -> Resul
     Ctl::instarctl()?.of(member).doctor_says("lacks the voters").await?;
     wipe(member)?;
     member.spawn()?;
-    wait_unready(member, &["not founding", "of a running cluster has called it"]).await?;
+    wait_unready(member, &["not founding", "of a running cluster has contacted it"]).await?;
     member.kill();
 
     cluster.kill_all();

@@ -118,7 +118,7 @@ async fn restored_cluster_keeps_its_ancestor(
     let newest = archive.put(&client, "newest", "").await?;
     let asked =
         archive.export(&[]).await.err().context("a history was chosen without --cluster")?;
-    ensure!(format!("{asked:#}").contains("several histories could be meant"), "{asked:#}");
+    ensure!(format!("{asked:#}").contains("several matching histories"), "{asked:#}");
     archive.check_export(&client, newest, &[&archive.choose(1).await?]).await?;
     ensure!(files(&archive.path().join(&ancestor))? == old_files, "the ancestor's objects changed");
     let flags = [format!("--to-rev={last}"), format!("--cluster={ancestor}")];

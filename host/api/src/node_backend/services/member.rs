@@ -178,7 +178,7 @@ impl NodeBackend {
         }
         format!(
             "{error}. This member's earlier files are in member.set-aside in its data directory: \
-             if the other members are healthy, delete it"
+             if the other members are healthy, delete member.set-aside to free space"
         )
     }
 }

@@ -113,7 +113,8 @@ impl Peers {
         tracing::warn!(
             leader,
             error,
-            "cannot connect to the leader, and using its tunnel; {ADVICE}"
+            "cannot connect to the leader; using its tunnel, which runs over a connection that the \
+             leader has opened; {ADVICE}"
         );
         Ok(messages)
     }
