@@ -34,7 +34,8 @@ pub struct Admission {
 }
 
 /// Rejects a request that is invalid in every state. `operations` limits the length of each list in
-/// a transaction; nested transactions get what their parents leave of the limit.
+/// a transaction. A nested transaction may use only the part of that limit that its parents have
+/// left unused.
 pub fn check(request: &Request<'_>, operations: u32) -> Result<(), Rejection> {
     match request {
         Request::Range(range) => check_range(range),

@@ -1,9 +1,9 @@
 //! State machines that use this one as a library: implement [`Rules`], and pass the type to
 //! [`export_machine!`](crate::export_machine). `instarctl machine new` creates such a crate.
 //!
-//! The result keeps the name `kv` and the built-in tables, so it can replace the built-in state
-//! machine in a running cluster and be rolled back. Its version tells it apart. It may add tables of
-//! its own: see [`Rules::TABLES`].
+//! Such a state machine keeps the name `kv` and the built-in tables, so it can replace the built-in
+//! state machine in a running cluster and be rolled back. Only its version distinguishes it from
+//! the built-in one. It may add tables of its own: see [`Rules::TABLES`].
 
 pub(crate) mod own_tables;
 #[cfg(test)]
@@ -36,38 +36,41 @@ pub trait Rules: Sized {
     /// Shown by `instarctl machine list`: up to 64 printable ASCII characters, without spaces.
     const VERSION: &'static str;
 
-    /// Whether an outcome may be compact (see [`Tables::has_compact_outcomes`]). Without that, one
-    /// request changes at most 4 million keys, and every member builds each response. Set it unless
-    /// [`Self::apply`] inspects the response or the events of an outcome.
+    /// Whether an outcome may be compact (see [`Tables::has_compact_outcomes`]). If this is false,
+    /// a request can change at most 4 million keys, and every member builds every response. Set it
+    /// to true unless [`Self::apply`] inspects the response or the events of an outcome.
     const COMPACT_OUTCOMES: bool = false;
 
-    /// The durable tables that it adds, numbered from [`OWN_TABLES`]. They are in snapshots and backups.
-    /// A new one needs a higher [`Self::SCHEMA`]. Once that is finalised, the table must stay in this
-    /// list with its number and name.
+    /// The durable tables that this state machine adds, with numbers from [`OWN_TABLES`]. Snapshots
+    /// and backups include them. Adding a table needs a higher [`Self::SCHEMA`]. Once that schema
+    /// is finalised, the table must stay in this list with the same number and name.
     const TABLES: &'static [OwnTable] = &[];
 
-    /// The version of those tables' contents: 0 without any, then 1, 2 and so on.
+    /// The version of the contents of [`Self::TABLES`]: 0 if there are no tables, then 1, 2 and so
+    /// on.
     ///
     /// A new table is empty and must not be written until `instarctl machine finalise`, so that a
     /// rollback is possible. That command starts [`Self::migrate`].
     const SCHEMA: u32 = 0;
 
-    /// Runs one step of the migration from its schema `from` to [`Self::SCHEMA`]. Requests run between
-    /// the steps, so each should take milliseconds. `cursor` is empty at first, and then what the step
-    /// before has returned.
+    /// Runs one step of the migration from the schema `from` to [`Self::SCHEMA`]. Requests run only
+    /// between steps, so a step should take no more than milliseconds. `cursor` is empty for the
+    /// first step, and afterwards is the cursor that the previous step returned.
     ///
-    /// Go through the keys in order with [`migrate_keys`]: [`Change::schema`] relies on a cursor that is
-    /// the next key. An error stops the migration until a fixed state machine resumes it.
+    /// Visit the keys in order with [`migrate_keys`], because [`Change::schema`] assumes that the
+    /// cursor is the next key to migrate. An error stops the migration until a fixed state machine
+    /// resumes it.
     fn migrate(_tables: &mut impl Tables, _from: u32, _cursor: &[u8]) -> Result<Progress, String> {
         Ok(Progress::Done)
     }
 
-    /// Keeps its tables current. It is called in the same entry for each put and each deleted key, also
-    /// those of modules and of leases that end, once the first migration has passed that key.
+    /// Updates [`Self::TABLES`] after a key has changed. It is called in the same log entry for
+    /// each put and each deleted key, including modules' writes and the keys of expired or revoked
+    /// leases. It is not called for a key that the first migration has not reached yet.
     fn on_change(_tables: &mut impl Tables, _change: &Change<'_>) {}
 
-    /// Runs one step of a check of its tables, after [`crate::check`]. `machine test` and the dry run call
-    /// it. `cursor` is as in [`Self::migrate`].
+    /// Runs one step of a consistency check of [`Self::TABLES`], after [`crate::check`].
+    /// `machine test` and the dry run call it. `cursor` is as in [`Self::migrate`].
     fn check(_tables: &impl Tables, _cursor: &[u8]) -> Result<Progress, String> {
         Ok(Progress::Done)
     }
@@ -134,7 +137,8 @@ pub struct Store<'a, T> {
 }
 
 impl<T: Tables> Store<'_, T> {
-    /// For reading [`Rules::TABLES`]. They are complete once [`migrated_schema`] says so.
+    /// Returns the tables, for reading [`Rules::TABLES`]. Those cover all keys only once
+    /// [`migrated_schema`] returns [`Rules::SCHEMA`].
     pub fn tables(&self) -> &T {
         self.tables
     }

@@ -157,8 +157,8 @@ pub fn checkpoint<T: Tables>(tables: &mut T, state: State, checkpoints: &[(i64, 
     Applied { body: Vec::new(), state, events }
 }
 
-/// Returns the body of a LeaseTimeToLiveResponse without the remaining TTL, which only the leader
-/// knows, and without the keys that are not readable.
+/// Returns the body of a LeaseTimeToLiveResponse. It omits the remaining TTL, which only the leader
+/// knows, and the keys that the caller may not read.
 pub fn time_to_live<T: Tables>(
     tables: &T,
     request: &LeaseTimeToLive,

@@ -76,13 +76,13 @@ pub struct PastCount {
     pub rows: u64,
 }
 
-/// The CRC-32C of the keys and values with which a range begins.
+/// The CRC-32C of the keys and values of a range's first rows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Checksum {
     pub crc: u32,
     /// The size of those keys and values.
     pub bytes: u64,
-    /// The key of the range's first row that it does not cover.
+    /// The key of the first row in the range that the CRC does not cover.
     pub next: Option<Vec<u8>>,
 }
 
@@ -133,8 +133,9 @@ pub trait Tables {
         None
     }
 
-    /// Lets the host hash the rows from `start` to `end`, until it has `rows` of them or `bytes`. It
-    /// need not read their values for that. A host always can: only a native implementation may return `None`.
+    /// Asks the host to hash the rows from `start` to `end`, stopping after `rows` rows or `bytes`
+    /// bytes. The host can do that without reading the values. Only a native implementation may
+    /// return `None`; a host never does.
     fn checksum(
         &self,
         _table: Table,
@@ -146,8 +147,8 @@ pub trait Tables {
         None
     }
 
-    /// Whether the outcome of the current entry may be compact: have [`ROWS_WITH_PREFIX`] events,
-    /// and queries in place of large reads. The result is the same on every member.
+    /// Whether the outcome of the current entry may be *compact*: it may have [`ROWS_WITH_PREFIX`]
+    /// events, and queries in place of large reads. The result is the same on every member.
     fn has_compact_outcomes(&self) -> bool {
         false
     }

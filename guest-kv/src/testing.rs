@@ -17,8 +17,9 @@ const PUT_FIELD: u32 = 4;
 const DELETE_RANGE_FIELD: u32 = 5;
 const COMPACTION_FIELD: u32 = 7;
 
-/// A store that starts empty, and applies commands with the rules `R`. Their own tables are locked
-/// until [`Self::migrate`], as they are in a cluster until `instarctl machine finalise`.
+/// A store that starts empty, and applies commands with the rules `R`. The tables in
+/// [`Rules::TABLES`] must not be written before [`Self::migrate`], just as in a cluster before
+/// `instarctl machine finalise`.
 pub struct TestStore<R> {
     tables: MemoryTables,
     index: u64,
@@ -72,7 +73,7 @@ impl<R: Rules> TestStore<R> {
         Ok(())
     }
 
-    /// The same rows under other rules, as after an activation.
+    /// Returns a store with the same rows and the rules `Next`, as after an activation.
     pub fn switch_to<Next: Rules>(self) -> TestStore<Next> {
         let TestStore { tables, index, schema_version, cursor, .. } = self;
         TestStore { tables, index, schema_version, cursor, rules: PhantomData }

@@ -1,8 +1,9 @@
 //! Decides whether a user's roles permit a span of keys.
 //!
-//! A state machine keeps nothing between requests, and sorting thousands of permissions for each would
-//! cost many times the request. So it searches the `permitted` rows of each role. Only while those are
-//! outdated does it load all permissions.
+//! A state machine keeps nothing in memory between requests, and sorting thousands of permissions
+//! for every request would cost many times more than the request itself. The check therefore
+//! searches the index in `permitted`, role by role. It loads all of the user's permissions only
+//! while that index is out of date.
 
 use crate::auth::intervals::{Access, Intervals};
 use crate::auth::{self, Role, User, permitted};
@@ -11,7 +12,7 @@ use crate::tables::Tables;
 use crate::wire::auth::Caller;
 use crate::wire::request::Span;
 
-/// The permissions of one user, as far as a request has needed them.
+/// One user's permissions. They are loaded on demand, as a request checks its keys.
 pub struct Grants {
     is_root: bool,
     roles: Vec<String>,

@@ -1,4 +1,4 @@
-//! The keys that some permissions allow for one kind of access.
+//! Merges permissions into the set of key intervals that they allow, for reading or for writing.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
@@ -53,7 +53,7 @@ impl Intervals {
         self.0.into_iter()
     }
 
-    /// The end of the interval that has every key of `span`.
+    /// Returns the end of the interval that contains all of `span`, or `None` if no interval does.
     pub fn cover(&self, span: Span<'_>) -> Option<&[u8]> {
         let (_, end) = self.0.range::<[u8], _>((Unbounded, Included(span.key))).next_back()?;
         let has_rest = match span.end {

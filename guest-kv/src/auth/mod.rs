@@ -9,8 +9,8 @@
 //! - `authUsers/<name>`: authpb.User.
 //! - `authRoles/<name>`: authpb.Role.
 //!
-//! Instar adds the index of `permitted`, and `tokensEnded`: the auth revision (8 bytes) at which
-//! authentication was last disabled.
+//! Instar adds the permission index (see `permitted`) and the row `tokensEnded`, which holds the
+//! auth revision (8 bytes) at which authentication was last disabled.
 //!
 //! Permission checks are in `permission`.
 

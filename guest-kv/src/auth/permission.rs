@@ -6,8 +6,9 @@
 //! checked does not matter, because every denied key gives the same error. One exception: a user
 //! with the root role may renew and revoke leases with an outdated auth revision.
 //!
-//! Unlike in etcd, a key that a module has attached to a lease needs no permission from a user who holds that
-//! lease (`mvcc::holders`), or who may write the lease's other keys.
+//! In etcd, using a lease needs permission for every key that is attached to it. Instar skips the
+//! keys that a module has attached, if the user holds the lease (`mvcc::holders`) or may write the
+//! lease's other keys.
 //!
 //! An empty range requires the same permission as its start key. etcd rejects some ranges that end
 //! before they start, depending on how its permission tree happens to be balanced.
@@ -116,7 +117,8 @@ pub fn check_root<T: Tables>(tables: &T, caller: &Caller<'_>) -> Result<(), Reje
     if User::expect(&row).is_root() { Ok(()) } else { Err(Rejection::permission_denied()) }
 }
 
-/// Returns a test of whether the caller may read a key of a lease that [`check_keys`] has let it read.
+/// Returns a predicate that says whether the caller may read a key of the lease `id`. The request
+/// must have passed [`check_keys`], which may skip the keys that modules have attached.
 pub fn readable_keys<'s, T: Tables>(
     tables: &'s T,
     caller: &'s Caller<'s>,
@@ -130,7 +132,8 @@ pub fn readable_keys<'s, T: Tables>(
     move |key| are_all_readable || keys.read(Span { key, end: None }).is_ok()
 }
 
-/// Records that a user holds a lease. Root may use every lease without that.
+/// Records that a user holds a lease. Nothing is recorded for a user with the root role, who may
+/// use every lease anyway.
 pub fn add_holder<T: Tables>(tables: &mut T, id: i64, user: &str) {
     if auth::user_row(tables, user).is_some_and(|row| !User::expect(&row).is_root()) {
         holders::add_holder(tables, id, user);

@@ -1,14 +1,15 @@
 //! An index of the roles' permissions, in which one search finds whether a role permits a key.
 //!
-//! It is in `meta`, because a state machine that is activated in a running cluster cannot add a derived
-//! table:
-//! - `permitted/`, a role's escaped name, a kind of access (one byte) and the first key of an interval
-//!   -> the interval's end, or nothing if it has none.
-//! - `permittedAt`: the auth revision that the index is for (8 bytes big-endian). While it is being built,
-//!   a slash and the name of the next role follow.
+//! The index is stored in `meta`, because a state machine that is activated in a running cluster
+//! cannot add a derived table. It has two kinds of rows:
+//! - `permitted/`, a role's escaped name, a kind of access (one byte) and the first key of an
+//!   interval -> the interval's end, or an empty value if the interval is unbounded.
+//! - `permittedAt`: the auth revision that the index matches (8 bytes big-endian). While the index
+//!   is being built, a slash and the name of the next role to index follow.
 //!
-//! Invariant: the index is used only at its auth revision. An earlier state machine or etcd changes roles
-//! without it, and the leader then has it built again in steps.
+//! Invariant: the index is used only if `permittedAt` equals the current auth revision. An earlier
+//! state machine, or etcd, changes roles without updating the index. The leader then proposes steps
+//! that rebuild it.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -30,7 +31,7 @@ pub fn is_current<T: Tables>(tables: &T, auth_revision: u64) -> bool {
     tables.get(META, PROGRESS_KEY, |row| row == auth_revision.to_be_bytes()).unwrap_or(false)
 }
 
-/// The start and the end of the role's interval that has `key`.
+/// Returns the start and the end of the role's permitted interval that contains `key`, if any.
 pub fn around<T: Tables>(
     tables: &T,
     role: &str,
@@ -44,8 +45,8 @@ pub fn around<T: Tables>(
     found.flatten()
 }
 
-/// Runs a change of the auth store, and keeps the index current if it was. `role` is the one whose
-/// permissions may change.
+/// Runs a change of the auth store. If the index was up to date before the change, updates it too.
+/// `role` is the role whose permissions may change.
 pub fn keep_current<T: Tables, E>(
     tables: &mut T,
     role: Option<&str>,
@@ -65,7 +66,7 @@ pub fn keep_current<T: Tables, E>(
     Ok(())
 }
 
-/// Brings the rows of the next roles up to date.
+/// Runs one step of the index rebuild. A step covers about `STEP_ITEMS` roles and permissions.
 pub fn step<T: Tables>(tables: &mut T) {
     let revision = auth::revision(tables).to_be_bytes();
     let building = [&revision[..], b"/"].concat();
@@ -80,7 +81,8 @@ pub fn step<T: Tables>(tables: &mut T) {
     }
 }
 
-/// Compares the index with the roles from the name `from` on. Returns the next name, if any are left.
+/// Runs one step of comparing the index with the roles, starting at the role named `from`. Returns
+/// the name at which to resume, or `None` if no role is left.
 pub fn check<T: Tables>(tables: &T, from: &[u8]) -> Result<Option<Vec<u8>>, String> {
     if !is_current(tables, auth::revision(tables)) {
         return Ok(None);

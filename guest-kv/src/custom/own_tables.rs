@@ -1,11 +1,12 @@
 //! The tables and the schema that [`Rules`] add to those of the built-in state machine.
 //!
-//! The host sees one schema version: [`SCHEMA_STEP`] times the author's, plus the built-in one. Either
-//! can therefore rise without the other, and no later built-in schema has the same number.
+//! The host sees a single schema version: [`SCHEMA_STEP`] times [`Rules::SCHEMA`], plus the
+//! built-in schema. For example, the author's schema 2 on the built-in schema 1 gives 2001. Either
+//! part can therefore rise independently, and no later built-in schema gets the same number.
 //!
-//! The `meta` row `ownSchema` holds the author's schema that all keys have (4 bytes big-endian). During
-//! a migration, its target and its cursor follow. The row exists from the first step on, so the tables
-//! are unlocked whenever it does.
+//! The `meta` row `ownSchema` holds the author's schema to which all keys have been migrated (4
+//! bytes big-endian). During a migration, the target schema and the cursor follow. The first
+//! migration step creates the row, so the author's tables may be written whenever the row exists.
 //!
 //! Invariant: each key is seen exactly once, by the migration or by [`Rules::on_change`].
 
@@ -45,12 +46,12 @@ pub struct Change<'a> {
     pub before: Option<KeyValue<'a>>,
     /// `None` if it was deleted.
     pub after: Option<KeyValue<'a>>,
-    /// The schema of this key's rows in [`Rules::TABLES`], at least 1. It is an earlier one than
+    /// The schema of this key's rows in [`Rules::TABLES`], at least 1. It is lower than
     /// [`Rules::SCHEMA`] until the migration has passed the key.
     pub schema: u32,
 }
 
-/// The schema that the last finished migration has led to, or 0.
+/// Returns the target schema of the last finished migration, or 0 if none has finished.
 pub fn migrated_schema(tables: &impl Tables) -> u32 {
     Migrated::read(tables).schema
 }
@@ -129,13 +130,13 @@ impl Migrated {
     }
 }
 
-/// Whether a migration has made a step, after which the tables may be written.
+/// Whether the author's tables may be written, which is the case after the first migration step.
 #[cfg(not(target_arch = "wasm32"))]
 pub fn is_unlocked(tables: &impl Tables) -> bool {
     Migrated::read(tables).has_begun()
 }
 
-/// The schema version for the host. It fails to compile for invalid declarations.
+/// Returns the schema version that the host sees. Invalid [`Rules::TABLES`] cause a compile error.
 pub const fn schema_version<R: Rules>() -> u32 {
     assert!(
         R::TABLES.is_empty() || R::SCHEMA > 0,
@@ -153,7 +154,7 @@ pub const fn schema_version<R: Rules>() -> u32 {
     R::SCHEMA * SCHEMA_STEP + SCHEMA_VERSION
 }
 
-/// Applies a command, and tells the rules about the keys that it has changed.
+/// Applies a command, and calls [`Rules::on_change`] for each key that the command has changed.
 pub fn apply<R: Rules>(tables: &mut impl Tables, entry: Entry<'_>) -> Outcome {
     if R::SCHEMA == 0 {
         return R::apply(tables, entry);
@@ -190,7 +191,7 @@ fn report_changes<R: Rules>(tables: &mut impl Tables, first: Revision) {
     }
 }
 
-/// Runs one step of the built-in migration, or once that is done, of the rules' own.
+/// Runs one step of the built-in migration or, once that has finished, of [`Rules::migrate`].
 pub fn migrate<R: Rules>(
     tables: &mut impl Tables,
     from_schema: u32,
@@ -223,7 +224,7 @@ pub fn migrate<R: Rules>(
     Ok(progress)
 }
 
-/// Runs one step of the built-in check, or once that is done, of the rules' own.
+/// Runs one step of the built-in check or, once that has finished, of [`Rules::check`].
 pub fn check<R: Rules>(tables: &impl Tables, cursor: &[u8]) -> Result<Progress, String> {
     Ok(match cursor.strip_prefix(&[OWN_CURSOR]) {
         None => match crate::check(tables, cursor)? {

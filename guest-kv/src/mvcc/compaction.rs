@@ -3,21 +3,24 @@
 //! A compaction at revision C keeps each key's newest revision up to C. If that is a tombstone, it
 //! is kept only if it is exactly at C (as in etcd since 3.5.16). All other rows up to C are dead.
 //!
-//! A *sweep* first finishes the `compaction_hash`. It then reads `history` in order, where the revisions
-//! of a key are adjacent, and removes the dead ones. It reads no value, and changes each part of the index
-//! once. The rows of `key` die in no order, but the host collects their deletions.
+//! A *sweep* is one pass that removes the dead rows. It first finishes the `compaction_hash`. It
+//! then scans `history`, where the revisions of a key are adjacent, and removes the dead revisions.
+//! The scan reads no user values, and changes each part of the index only once. The matching rows
+//! of the `key` table are deleted in no particular order, but the host batches those deletions.
 //!
-//! A compaction that drops little of a long history reads only the revisions that it drops instead
-//! (`by_revision`).
+//! If a compaction removes only a small part of a long history, the sweep instead reads just the
+//! compacted revisions (`by_revision`).
 //!
 //! Invariants:
 //! - A key's rows are removed oldest first, each from both `history` and `key`. The derived tables
 //!   therefore always equal what `rebuild` would produce, and an earlier machine can continue.
-//! - A sweep ends at its own revision, even if a later compaction begins. The next sweep then covers
-//!   all that have begun, so no rate of requests keeps one from finishing.
+//! - A sweep keeps its target revision, even if a later compaction begins. The next sweep then
+//!   covers all compactions that have begun meanwhile, so frequent compaction requests cannot keep
+//!   a sweep from finishing.
 //!
-//! The `meta` row `compactionScan` holds a sweep's revision (8 bytes big-endian), and the key of
-//! `history` at which it resumes. Machines before 1.0.5 ignore it, and may finish in its place.
+//! The `meta` row `compactionScan` holds a sweep's revision (8 bytes big-endian), and the key in
+//! `history` at which the sweep resumes. State machines before 1.0.5 ignore the row, and may finish
+//! the compaction with their own method.
 
 mod by_revision;
 
@@ -60,8 +63,8 @@ pub fn begin<T: Tables>(tables: &mut T, state: State, revision: i64) -> Result<S
     Ok(state)
 }
 
-/// Returns the command for the next step, if a compaction is in progress. It stays the same during a
-/// sweep, which lets the leader have several in flight.
+/// Returns the command for the next step, if a compaction is in progress. The command is the same
+/// for every step of a sweep, so the leader can have several steps in flight.
 pub fn next_task<T: Tables>(tables: &T, state: State) -> Option<Vec<u8>> {
     if !state.compaction_pending {
         return None;
@@ -70,7 +73,8 @@ pub fn next_task<T: Tables>(tables: &T, state: State) -> Option<Vec<u8>> {
     Some(request::encode_compaction_step(&CompactionStep { revision, row_limit: STEP_ROWS }))
 }
 
-/// Runs one step, whichever compaction it names, and returns the new state.
+/// Runs one step of the current sweep, and returns the new state. The revision in `step` is
+/// ignored.
 pub fn step<T: Tables>(tables: &mut T, state: State, step: &CompactionStep) -> State {
     if !state.compaction_pending {
         return state;

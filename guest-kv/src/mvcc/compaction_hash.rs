@@ -1,16 +1,18 @@
 //! The hash of the rows between the last two compactions, which HashKV needs after they are removed.
 //!
-//! For the revision of a compaction, etcd returns the hash that the store had before it. That hash
-//! covers the live rows up to the previous compaction, which remain, and all rows after it, which
-//! may not. A compaction hashes only the latter, before it removes any. The rest is hashed when a client
-//! asks.
+//! When HashKV names the revision of the last compaction, etcd returns the hash from before that
+//! compaction. That hash covers two groups of rows:
+//! - The live rows up to the previous compaction. They are still stored, so they are hashed when a
+//!   client asks.
+//! - All rows between the two compactions. The compaction may remove some of them, so it hashes
+//!   them first, and this module stores the result.
 //!
-//! The `meta` row `compactionHash` holds the two revisions and the number of hashed bytes (8 bytes
-//! big-endian each), their CRC (4), and the key of `key` at which hashing resumes, if it is
-//! unfinished.
+//! The `meta` row `compactionHash` holds the revisions of the two compactions and the number of
+//! hashed bytes (8 bytes big-endian each), and the CRC (4 bytes). While hashing is unfinished, the
+//! row key in the `key` table at which it resumes follows.
 //!
-//! Invariant: a compaction removes no such row before it is hashed. A state machine before 1.0.2
-//! ignores the row, so `current` checks that it is still valid.
+//! Invariant: a compaction removes no row of the second group before that row is hashed. A state
+//! machine before 1.0.2 ignores `compactionHash`, so `current` checks that the hash is still valid.
 
 use std::ops::ControlFlow;
 
@@ -39,7 +41,7 @@ pub struct CompactionHash {
 }
 
 impl CompactionHash {
-    /// Nothing is hashed yet.
+    /// Creates a hash that covers no rows yet.
     pub fn new(previous: i64, revision: i64) -> Self {
         let next = Revision { main: previous + 1, sub: 0 }.key().to_vec();
         CompactionHash { revision, previous, bytes: 0, crc: 0, next }
@@ -65,7 +67,7 @@ impl CompactionHash {
         self
     }
 
-    /// Hashes the next rows, until it has `rows` of them or `bytes`.
+    /// Hashes the next rows, and stops after `rows` rows or `bytes` bytes.
     pub fn advance<T: Tables>(&mut self, tables: &T, rows: u32, bytes: u32) {
         let end = Revision::end_of(self.revision).tombstone_key();
         let part = checksum(tables, &self.next, &end, rows, bytes);
@@ -74,7 +76,8 @@ impl CompactionHash {
         self.next = part.next.unwrap_or_default();
     }
 
-    /// The CRC of some bytes followed by the hashed rows, given the CRC of those bytes.
+    /// Given the CRC of some preceding bytes, returns the CRC of those bytes followed by the hashed
+    /// rows.
     pub fn after(&self, crc: u32) -> u32 {
         concatenate(crc, self.crc, self.bytes)
     }
@@ -105,7 +108,8 @@ impl CompactionHash {
     }
 }
 
-/// [`Tables::checksum`] of `key`, also on tables that lack it.
+/// Calls [`Tables::checksum`] for the `key` table, and falls back to a scan if `tables` does not
+/// implement it.
 pub fn checksum<T: Tables>(
     tables: &T,
     start: &[u8],

@@ -19,8 +19,8 @@ use crate::tables::{Answer, CURRENT, KEY, Tables};
 use crate::wire::request::{Range, TARGET_VALUE};
 use crate::wire::{self, Content, Fields, Malformed};
 
-/// The keys that the spans of one command may have, and the bytes that its reads may return, before
-/// further reads are deferred. Each takes under a millisecond.
+/// Once the reads of one command span more than `KEYS` keys, or have returned `BYTES` bytes,
+/// further reads are deferred. Reading either amount takes under a millisecond.
 pub const KEYS: u64 = 1000;
 const BYTES: usize = 256 << 10;
 
@@ -111,7 +111,7 @@ pub fn query<T: Tables>(
     Ok(())
 }
 
-/// What the reads of one command have used.
+/// Counts the keys and bytes that one command has read, to decide which reads to defer.
 #[derive(Default)]
 pub struct Reads {
     keys: u64,
@@ -120,7 +120,8 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// Appends the result of a read, or its query. `view` is the command's state so far.
+    /// Appends the result of a read or, if the read is deferred, its query. `view` is the state
+    /// after the command's earlier operations.
     pub fn append<T: Tables>(&mut self, tables: &T, view: &State, read: Read, out: &mut Vec<u8>) {
         let may_defer = tables.has_compact_outcomes();
         if !may_defer || self.is_small(tables, &read.range) {

@@ -1,11 +1,14 @@
-//! Who holds a lease, and which of its keys modules have attached. `auth::permission` needs both, so that
-//! such a key does not take the lease from its holder.
+//! Records which users hold a lease, and which of the lease's keys were attached by modules.
+//! `auth::permission` needs both, so that a holder can still use its lease after a module has
+//! attached a key for which the holder has no permission.
 //!
-//! Its rows in `meta` are empty, and have IDs as 8 bytes big-endian:
-//! - `leaseHolder/`, an ID and a user's name: the user granted the lease, or a module used it for the user.
-//! - `leaseModuleKey/`, an ID and a key: a module attached that key.
+//! The rows are in `meta` and have empty values. Lease IDs are 8 bytes big-endian:
+//! - `leaseHolder/`, a lease ID and a user's name: the user granted the lease, or a module used the
+//!   lease on the user's behalf.
+//! - `leaseModuleKey/`, a lease ID and a key: a module attached that key to the lease.
 //!
-//! A row ends with its lease or its attachment, unless a state machine before 1.0.7 ends those.
+//! A row is deleted when its lease ends or its key is detached. A state machine before 1.0.7 does
+//! not know these rows, and leaves them behind.
 
 use std::ops::ControlFlow;
 
@@ -49,7 +52,7 @@ pub fn add_module_key<T: Tables>(tables: &mut T, id: i64, key: &[u8]) {
     tables.put(META, &module_key_row(id, key), &[]);
 }
 
-/// Called when a key leaves its lease.
+/// Deletes the `leaseModuleKey/` row, if any, of a key that is being detached from its lease.
 pub fn remove_module_key<T: Tables>(tables: &mut T, id: i64, key: &[u8]) {
     let row = module_key_row(id, key);
     if tables.get(META, &row, |_| ()).is_some() {

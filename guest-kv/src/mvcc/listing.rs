@@ -2,11 +2,13 @@
 //! of a revision, or a point between two of its changes.
 //!
 //! At the newest revision this scans `current`. At an earlier revision it merges both index tables:
-//! a key's entry comes from `current` if that is old enough, and otherwise from `history`. If that
-//! passes over much history and little has changed since the revision, it continues without `history`'s cursor.
+//! a key's entry comes from `current` if that entry is old enough, and otherwise from `history`. If
+//! the merge has to skip many rows of `history`, and little has changed since the revision, the
+//! listing reads those later changes instead and stops scanning `history`.
 //!
-//! A count starts from the nearest revision at which the host knows it, and undoes the changes in
-//! between. Its result is the same whatever the host knows; only its cost differs.
+//! A count at an earlier revision starts from the nearest revision for which the host remembers a
+//! count, and undoes the changes in between. What the host remembers affects only the cost, never
+//! the result.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;

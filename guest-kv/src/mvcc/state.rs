@@ -56,8 +56,8 @@ pub struct State {
     pub raised: Raised,
     /// Whether requests are subject to permission checks.
     pub auth_enabled: bool,
-    /// Whether writes count for tenants. It is not in the row, where an earlier state machine would lose
-    /// it: see [`State::with_tenants`].
+    /// Whether writes count towards tenants' usage. This flag is not stored in the state row,
+    /// because an earlier state machine would drop it there. [`State::with_tenants`] sets it.
     pub has_tenants: bool,
 }
 
@@ -78,7 +78,7 @@ impl State {
         tables.get(STATE, STATE_KEY, State::parse).unwrap_or(State::EMPTY)
     }
 
-    /// Sets `has_tenants`, which takes a search while authentication is on.
+    /// Sets `has_tenants`. While authentication is on, that costs one search in `meta`.
     pub fn with_tenants<T: Tables>(self, tables: &T) -> State {
         State { has_tenants: self.auth_enabled && usage::has_tenants(tables), ..self }
     }

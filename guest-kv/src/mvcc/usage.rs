@@ -1,11 +1,14 @@
-//! A tenant's row, and the usage in it, which every write under the tenant's prefix keeps up to date.
+//! A tenant's stored record, including its usage, which every write under the tenant's prefix
+//! updates.
 //!
-//! The row is in `meta`, under `tenant/` and the prefix. It is an instar.v1.Tenant with four more fields.
-//! A version of a key counts with the size of its row in `key`, as it does for the cluster's quota: as live
-//! until it is overwritten or deleted, and then as history.
+//! The row is in `meta`, under `tenant/` followed by the prefix. It is an instar.v1.Tenant with
+//! four more fields. Each version of a key counts with the size of its row in the `key` table, as
+//! it does for the cluster's quota. It counts as live data until it is overwritten or deleted, and
+//! as history afterwards.
 //!
-//! History is a short list of *periods*, each with the revision of its last change. A period stops counting
-//! once that revision is compacted, so a compaction knows nothing of tenants.
+//! The size of the history is kept as a short list of *periods*. A period is a number of bytes and
+//! the revision of the last change that added to them. It stops counting once that revision is
+//! compacted, so a compaction does not have to update any tenant.
 //!
 //! Invariants:
 //! - Prefixes do not overlap.
@@ -30,7 +33,7 @@ const PAGE_ROWS: u32 = 1000;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tenant {
     pub name: String,
-    /// The auth revision at its creation.
+    /// The auth revision at which the tenant was created.
     pub id: u64,
     /// The oldest revision that its users may read.
     pub first_revision: i64,
@@ -42,7 +45,8 @@ pub struct Tenant {
     pub is_deleting: bool,
     /// The first key that is not counted yet. `None` if all are.
     pub cursor: Option<Vec<u8>>,
-    /// The lowest `bytes` since its limits were set or its keys counted. It may be above the limit.
+    /// The lowest value of `bytes` since the limits were set or the keys were counted. It may be
+    /// above the limit. Updates may then exceed this value, instead of the limit, by a tenth.
     pub lowest_bytes: u64,
     /// Each period's last revision and size, oldest first.
     periods: Vec<(u64, u64)>,
@@ -57,7 +61,7 @@ impl Tenant {
         Self { name: name.to_owned(), prefix, limits, cursor, ..Self::default() }
     }
 
-    /// The tenant whose prefix a key has.
+    /// Returns the tenant whose prefix `key` starts with, if any.
     pub fn of_key<T: Tables>(tables: &T, key: &[u8]) -> Option<Self> {
         let wanted = [ROWS, &key[..key.len().min(PREFIX_BYTES_MAX)], &[0]].concat();
         let found = tables.last(META, ROWS, &wanted, |row_key, row| {
@@ -76,7 +80,7 @@ impl Tenant {
         tenants
     }
 
-    /// The size of its history in a store that is compacted up to a revision.
+    /// Returns the size of the tenant's history after the revision `compacted`.
     pub fn history_bytes(&self, compacted: i64) -> u64 {
         let counted = self.periods.iter().filter(|(last, _)| last.cast_signed() > compacted);
         counted.map(|(_, bytes)| bytes).sum()
@@ -175,13 +179,14 @@ pub fn has_tenants<T: Tables>(tables: &T) -> bool {
     tables.last(META, ROWS, &prefix_end(ROWS), |_, _| ()).is_some()
 }
 
-/// Whether a tenant's row is well formed, or `None` if `key` is not that of one.
+/// Whether a tenant's row is well formed, or `None` if `key` is not the key of a tenant's row.
 pub fn is_row(key: &[u8], row: &[u8]) -> Option<bool> {
     let prefix = key.strip_prefix(ROWS)?;
     Some(Tenant::parse(row).is_ok_and(|tenant| tenant.prefix == prefix && !prefix.is_empty()))
 }
 
-/// The size of a row of `key`. A checksum has it without reading the value.
+/// Returns the size of a row of the `key` table. It uses [`Tables::checksum`], which reports the
+/// size without reading the value.
 pub fn row_bytes<T: Tables>(tables: &T, row_key: &[u8; KEY_LENGTH]) -> u64 {
     let end = [&row_key[..], &[0]].concat();
     match tables.checksum(KEY, row_key, &end, 1, 1) {
@@ -201,7 +206,8 @@ pub struct Change<'a> {
     pub is_tombstone: bool,
 }
 
-/// The tenant that a transaction has changed last, which is not written yet.
+/// Buffers the usage of the tenant whose keys a transaction changed last, so that consecutive
+/// changes write the tenant's row only once.
 #[derive(Default)]
 pub struct Changes(Option<Tenant>);
 

@@ -1,6 +1,8 @@
-//! Estimates the work of a write that its size does not show, for the host's scheduler.
+//! Estimates the cost of a write for the host's scheduler. A small request can be expensive, such
+//! as a delete of a large range, so the request's size is not enough.
 //!
-//! The unit is one byte of a large put. No result depends on an estimate.
+//! One unit is the cost of one byte of a large put. An estimate affects only scheduling, never the
+//! result of a request.
 //!
 //! Invariant: an estimate takes a bounded number of searches, whatever the request and the store.
 
@@ -33,7 +35,8 @@ enum Part<'a> {
     Revoke(i64),
 }
 
-/// False for the transactions that Kubernetes sends, which therefore need no estimate.
+/// Whether the cost of a request depends on the stored rows, so that it needs an estimate. This is
+/// false for the transactions that Kubernetes sends.
 pub fn depends_on_rows(request: &Request<'_>) -> bool {
     !parts(request).is_empty()
 }

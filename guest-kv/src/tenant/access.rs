@@ -1,5 +1,5 @@
-//! What tenants add to etcd's permissions. The checks run only while authentication is on, and reject nothing in a
-//! cluster without tenants.
+//! Access checks that isolate tenants, in addition to etcd's permission checks. They run only while
+//! authentication is on, and reject nothing in a cluster without tenants.
 
 use crate::auth::{self, User, permission};
 use crate::mvcc::usage;

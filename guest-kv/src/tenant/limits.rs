@@ -1,7 +1,9 @@
-//! Rejects what would take a tenant over a limit.
+//! Rejects the writes and lease grants that would take a tenant over one of its limits.
 //!
-//! A request without a put of its own always passes, and so does one of root. Updates may exceed the limits
-//! on bytes and history by a tenth, because Kubernetes updates an object in order to delete it.
+//! The limits on bytes, keys and history never reject a request that has no put itself, even if
+//! modules add puts to it, or a request from a user with the root role. Updates may exceed the
+//! limits on bytes and history by a tenth, because Kubernetes updates an object in order to delete
+//! it.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -28,7 +30,7 @@ const CREDITED_KEYS: u32 = 5_000;
 /// The puts that `exceeded_by` looks at. It runs on a thread that serves other clients.
 const EXPLAINED_PUTS: usize = 256;
 
-/// Rejects a command that would exceed a limit, with the writes that modules have added to it.
+/// Rejects a command that would exceed a limit, counting the writes that modules have added to it.
 pub fn check<T: Tables>(
     tables: &T,
     state: &State,
@@ -74,8 +76,9 @@ pub fn check<T: Tables>(
     Ok(())
 }
 
-/// The name of a limit that the puts of all branches would exceed, or that a grant could. The rejection has etcd's text, which cannot
-/// tell the operator.
+/// Names the limit that a rejected request has probably reached, because the rejection has etcd's
+/// text, which does not say. It counts the puts of all branches. For a lease grant it always
+/// returns `leases`.
 pub fn exceeded_by<T: Tables>(
     tables: &T,
     state: &State,

@@ -1,11 +1,16 @@
-//! Tenants: limits for the keys under a prefix, and for the users of the role with the tenant's name.
+//! Tenants. A tenant is a key prefix and a set of limits. Its users are those who have the role
+//! with the tenant's name.
 //!
-//! All rows are in `meta`, so the schema stays that of earlier state machines. `mvcc::usage` has the
-//! tenant's row, `owners` its name and its leases, `limits` and `access` the checks, and `recount` the counting of keys
-//! that exist.
+//! All rows are in `meta`, so the schema is the same as in state machines without tenants.
+//! - `mvcc::usage` stores a tenant's record and usage.
+//! - `owners` finds the tenant of a name, a user or a lease.
+//! - `limits` and `access` check requests.
+//! - `recount` counts existing keys.
+//! - `predecessors` hides the history of a deleted tenant.
 //!
 //! Invariants:
-//! - Nothing is counted or limited while authentication is off, and all is counted again afterwards.
+//! - Nothing is counted or limited while authentication is off. When it is enabled, all usage is
+//!   recounted.
 //! - A user has the role of at most one tenant. A user with the root role belongs to none.
 //! - A tenant's client gets only etcd's errors, except while the tenant is being deleted.
 
@@ -184,7 +189,7 @@ fn remove<T: Tables>(tables: &mut T, tenant: &Tenant, leases: &[i64]) {
     auth::announce_change(tables);
 }
 
-/// Applies a change of the auth store, with what it means for tenants.
+/// Applies a change of the auth store, including its effects on tenants.
 pub fn change_auth<T: Tables>(
     tables: &mut T,
     state: State,

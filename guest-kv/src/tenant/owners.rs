@@ -1,12 +1,13 @@
 //! Finds the tenant of a name, of a user and of a lease.
 //!
-//! Its rows in `meta`, with IDs as 8 bytes big-endian:
-//! - `tenantName/` and a name -> the prefix.
-//! - `tenantOwner/` and a lease's ID -> the name of the tenant whose user granted it.
-//! - `tenantLease/`, that name, a slash and the ID -> nothing.
+//! The rows are in `meta`. Lease IDs are 8 bytes big-endian:
+//! - `tenantName/` and a tenant's name -> the tenant's prefix.
+//! - `tenantOwner/` and a lease ID -> the name of the tenant whose user granted the lease.
+//! - `tenantLease/`, a tenant's name, a slash and a lease ID -> an empty value.
 //!
-//! Invariant: a tenant's `leases` is the number of those rows. They can outlast a lease that etcd has
-//! revoked, until `recount` removes them.
+//! Invariant: a tenant's `leases` equals the number of its `tenantLease/` rows. If etcd revokes a
+//! lease while it serves a backup of this store, the lease's rows remain until `recount` removes
+//! them.
 
 use std::ops::ControlFlow;
 
@@ -45,13 +46,13 @@ pub fn of_lease<T: Tables>(tables: &T, id: i64) -> Option<String> {
     tables.get(META, &owner_key(id), |name| String::from_utf8_lossy(name).into_owned())
 }
 
-/// The first IDs of a tenant's leases.
+/// Returns the IDs of a tenant's first `limit` leases.
 pub fn leases_of<T: Tables>(tables: &T, name: &str, limit: usize) -> Vec<i64> {
     let start = [LEASES, name.as_bytes(), b"/"].concat();
     ids(tables, &start, &start, limit)
 }
 
-/// The first IDs that have an owner, from an encoded one on.
+/// Returns up to `limit` IDs of leases that tenants own, starting at the encoded ID `from`.
 pub fn owned_from<T: Tables>(tables: &T, from: &[u8], limit: usize) -> Vec<i64> {
     ids(tables, OWNERS, &[OWNERS, from].concat(), limit)
 }
@@ -65,7 +66,7 @@ fn ids<T: Tables>(tables: &T, prefix: &[u8], start: &[u8], limit: usize) -> Vec<
     ids
 }
 
-/// Records the owner of a lease that was just granted, or that it has none.
+/// Records the tenant of `user`, if there is one, as the owner of a lease that was just granted.
 pub fn set_owner<T: Tables>(tables: &mut T, id: i64, user: &str) {
     disown(tables, id);
     let Some(mut tenant) = of_user(tables, user) else { return };

@@ -1,7 +1,8 @@
-//! Hides the history of a deleted tenant from a later tenant of its prefix.
+//! Hides the history of a deleted tenant from a later tenant with an overlapping prefix.
 //!
-//! Its rows in `meta`: `tenantDeleted/` and a prefix -> the revision of the deletion, as 8 bytes big-endian.
-//! Once that revision is compacted, the next deletion removes the row.
+//! The rows are in `meta`: `tenantDeleted/` and a prefix -> the revision at which the tenant was
+//! deleted (8 bytes big-endian). Once that revision is compacted, the next deletion of any tenant
+//! removes the row.
 
 use std::ops::ControlFlow;
 
@@ -24,7 +25,7 @@ pub fn note_deletion<T: Tables>(tables: &mut T, state: State, prefix: &[u8]) {
     }
 }
 
-/// The oldest revision that a new tenant may read, or 0 for all.
+/// Returns the oldest revision that a new tenant may read, or 0 if it may read all revisions.
 pub fn first_revision<T: Tables>(tables: &T, state: State, prefix: &[u8]) -> i64 {
     // The keys may have been deleted by hand, or by a state machine that left no row.
     if tables.count(CURRENT, prefix, &prefix_end(prefix)) == 0 && has_history(tables, prefix) {

@@ -1,10 +1,13 @@
-//! Counts the keys of tenants in steps, between which requests run.
+//! Counts the existing keys of tenants. It works in steps, so that requests can run in between.
 //!
-//! A new tenant is counted once. All are counted again when keys or leases may have changed unseen: after
-//! a time without authentication, and after a restore, because etcd may have served the backup.
+//! A new tenant's keys are counted once. All tenants are recounted when keys or leases may have
+//! changed without being counted: after authentication was off, and after a restore, because etcd
+//! may have served the backup in between.
 //!
-//! The `meta` row `tenantsChecked` is missing in those two cases; no backup has it. It then holds the ID
-//! from which the owners of leases are checked, and nothing once they all are.
+//! The `meta` row `tenantsChecked` tracks a recount:
+//! - Missing: a recount is due. Backups never include the row, so a restore causes a recount.
+//! - A lease ID: the owners of leases are being checked, and the check resumes at this ID.
+//! - Empty: all owners are checked. Each tenant's `cursor` says whether keys are left to count.
 
 use std::ops::ControlFlow;
 
@@ -22,19 +25,19 @@ pub fn set_checked<T: Tables>(tables: &mut T) {
     tables.put(META, CHECKED_KEY, &[]);
 }
 
-/// Has all tenants counted again.
+/// Requests a recount of all tenants.
 pub fn request<T: Tables>(tables: &mut T) {
     if usage::has_tenants(tables) {
         tables.delete(META, CHECKED_KEY);
     }
 }
 
-/// Whether all tenants are yet to be counted again.
+/// Whether a recount of all tenants was requested and has not begun.
 pub fn is_requested<T: Tables>(tables: &T) -> bool {
     tables.get(META, CHECKED_KEY, |_| ()).is_none()
 }
 
-/// Leaves no row behind after the last tenant.
+/// Deletes the row `tenantsChecked` if no tenant is left.
 pub fn forget_if_unused<T: Tables>(tables: &mut T) {
     if !usage::has_tenants(tables) {
         tables.delete(META, CHECKED_KEY);

@@ -15,7 +15,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Replaces the limits that the message gives.
+    /// Overwrites the limits that are non-zero in `message`, and keeps the others.
     pub fn merge(&mut self, message: &[u8]) -> Result<(), Malformed> {
         let [connections, watchers, rate] = &mut self.for_host;
         let Self { bytes, history_bytes, keys, leases, .. } = self;

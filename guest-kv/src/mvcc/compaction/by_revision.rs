@@ -1,10 +1,13 @@
-//! A sweep that reads the rows of `key` since the last finished compaction.
+//! A compaction sweep that scans the `key` table from the last finished compaction on, instead of
+//! scanning all of `history`.
 //!
-//! Each such row makes the earlier rows of its key dead, and no other row has died since. That costs a
-//! search per row and reads its value, so it pays only if most of `history` is kept.
+//! Each scanned row supersedes the earlier revisions of its user key, and no other revision can
+//! have become dead since that compaction. This method reads each row's value and needs one search
+//! per row, so it is cheaper only if the compaction keeps most of `history`.
 //!
-//! Invariant: the cursor is `MARK` and a key of `key`. It sorts before every key of `history`, so
-//! version 1.0.5 continues with a whole sweep of its own.
+//! Invariant: the cursor is `MARK` followed by a row key of the `key` table. Such a cursor sorts
+//! before every key in `history`, so version 1.0.5, which lacks this method, continues by scanning
+//! all of `history`.
 
 use std::ops::ControlFlow;
 
@@ -24,7 +27,8 @@ const REMOVED_ROWS_PER_ROW: u32 = 4;
 /// The keys and values that a step reads, not counting the last row.
 const STEP_BYTES: usize = 1 << 20;
 
-/// The key of `key` at which a sweep continues, or `None` if it reads `history`. A step has `rows`.
+/// Returns the row key in the `key` table at which the sweep starts or resumes, or `None` if the
+/// sweep should scan `history` instead. `rows` is the row limit of one step.
 pub fn start<T: Tables>(tables: &T, cursor: &[u8], revision: i64, rows: u32) -> Option<Vec<u8>> {
     if !cursor.is_empty() {
         return cursor.strip_prefix(&MARK).map(<[u8]>::to_vec);
@@ -46,7 +50,8 @@ pub fn start<T: Tables>(tables: &T, cursor: &[u8], revision: i64, rows: u32) -> 
     }
 }
 
-/// Removes what the rows from `start` on have made dead. Returns the next cursor, if any rows are left.
+/// Reads one step's rows from `start` on, and removes the revisions that they supersede. Returns
+/// the next cursor, or `None` if no rows are left.
 pub fn remove_dead<T: Tables>(
     tables: &mut T,
     start: &[u8],
