@@ -25,7 +25,7 @@ type Context struct {
 }
 
 // Path is what follows the first slash of Procedure. Under a mount, operators grant permissions by
-// path, so a procedure that takes one must act only on what it names.
+// path, so a procedure must act only on the resource that the path names.
 func (c *Context) Path() string {
 	_, path, _ := strings.Cut(c.Procedure, "/")
 	return path

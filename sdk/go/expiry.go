@@ -1,4 +1,4 @@
-// Leases and timers: the two ways to make something happen later.
+// Leases, which delete their keys when they expire, and timers, which call the module later.
 
 package instar
 

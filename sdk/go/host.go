@@ -1,4 +1,4 @@
-// The boundary between the SDK and whatever runs a module.
+// The interface between the SDK and the server or test host that runs a module.
 
 package instar
 

@@ -1,4 +1,4 @@
-// The answer "not yet", with which a procedure makes its call wait.
+// Wait, with which a procedure suspends its call until a key or row changes, or time passes.
 
 package instar
 
@@ -10,9 +10,9 @@ import (
 
 // Wait is what a call waits for. Return it from a [Procedure] as the error.
 //
-// The call's writes are discarded. The server runs the procedure again when something named here
-// may have happened, so it must check its condition each time. Meanwhile there is no log entry. The
-// prefixes and the result may have about 2,000 bytes in all.
+// The call's writes are discarded. The server runs the procedure again when the awaited event may
+// have happened, so the procedure must check its condition each time. Waiting adds no log entries.
+// The prefixes and the result may have about 2,000 bytes in all.
 type Wait struct {
 	// Keys and Rows are prefixes. The call waits for a put or delete under one of them.
 	Keys, Rows []string

@@ -16,7 +16,7 @@ use crate::paging::{Batches, Item};
 pub struct KeyValue {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
-    /// This and the next two fields are 0 for a key written by the current call.
+    /// Like `mod_revision` and `version`, this is 0 for a key written by the current call.
     pub create_revision: u64,
     pub mod_revision: u64,
     pub version: u64,

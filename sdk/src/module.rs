@@ -118,11 +118,11 @@ impl Procedure {
     }
 }
 
-/// One step of [`Module::ON_ACTIVATE`]. It receives the cursor that the previous step has returned,
-/// which is empty at first, and returns the next, of at most 4 KiB, or `None` when it is done.
+/// One step of [`Module::ON_ACTIVATE`]. It receives the previous step's cursor, which is empty for
+/// the first step. It returns the next cursor, of at most 4 KiB, or `None` when it is done.
 pub type ActivationStep = fn(cursor: &[u8], moment: Moment) -> Result<Option<Vec<u8>>, Rejection>;
 
-/// A module. The type is never instantiated, because no state may be kept between calls.
+/// A module's hooks. The type is never instantiated, because no state may be kept between calls.
 pub trait Module {
     /// The name under which the module is activated and called.
     const NAME: &'static str;
@@ -187,8 +187,8 @@ pub trait Module {
     }
 }
 
-/// Splits a name such as `push/mail` into the procedure and its path. Under a mount, operators grant
-/// permissions by path, so a procedure that accepts one must act only on what it names.
+/// Splits a name such as `push/mail` into the procedure and its path. Under a mount, operators
+/// grant permissions by path, so a procedure must act only on the resource that the path names.
 pub fn split_path(procedure: &str) -> (&str, Option<&str>) {
     procedure.split_once('/').map_or((procedure, None), |(name, path)| (name, Some(path)))
 }

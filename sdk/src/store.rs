@@ -1,9 +1,9 @@
 //! The module's private table, invisible to clients. It is replicated to all members, including new
 //! ones, and is part of backups (`instarctl snapshot save`).
 //!
-//! Rows have no history and no permissions of their own. In `query`, a read therefore ends the
-//! query if the client asked for an earlier revision, or if the caller may not read all keys under
-//! the module's prefixes and its queries are not unrestricted.
+//! Rows have no history and no permissions of their own. In `query`, reading a row therefore ends
+//! the query in two cases: the client asked for an earlier revision, or the caller may not read all
+//! keys under the module's prefixes and the operator has not made queries unrestricted.
 
 use std::convert::Infallible;
 

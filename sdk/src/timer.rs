@@ -1,8 +1,8 @@
 //! Timers that call [`Module::on_timer`](crate::Module::on_timer) through the log.
 //!
-//! Each fires exactly once, whatever members restart or lead. They run on replicated time, which
-//! stops while the whole cluster is down. A timer never fires early, and waits while its module is
-//! disabled. Setting a timer replaces any other of the same name.
+//! A timer fires exactly once, even across restarts and leader changes. Timers run on replicated
+//! time, which stops while the whole cluster is down. A timer never fires early, and waits while
+//! its module is disabled. Setting a timer replaces any other of the same name.
 
 use crate::error::{Code, Rejection};
 use crate::host;

@@ -1,4 +1,4 @@
-//! The answer "not yet", with which a procedure makes its call wait.
+//! [`Wait`], with which a procedure suspends its call until a key or row changes, or time passes.
 
 use std::fmt::Write as _;
 
@@ -8,9 +8,9 @@ const MARK: &str = "instar.wait";
 
 /// What a call waits for. Return it from [`Module::call`](crate::Module::call) as the error.
 ///
-/// The call's writes are discarded. The host runs the procedure again when something named here may
-/// have happened, so it must check its condition each time. Meanwhile there is no log entry. The
-/// prefixes and the result may have about 2,000 bytes in all.
+/// The call's writes are discarded. The host runs the procedure again when the awaited event may
+/// have happened, so the procedure must check its condition each time. Waiting adds no log entries.
+/// The prefixes and the result may have about 2,000 bytes in all.
 ///
 /// ```
 /// # use instar_sdk::{Rejection, Wait, kv};
@@ -45,8 +45,8 @@ impl Wait {
         Wait(format!("{} after_ms={time_ms}", self.0))
     }
 
-    /// Ends the call with `result` this long after it has arrived, or at once in a transaction.
-    /// Without a timeout, the call waits until the client's deadline, and a transaction fails.
+    /// Ends the call with `result` once `time_ms` has passed since it arrived (in a transaction, at
+    /// once). Without a timeout, a call waits until the client's deadline, and a transaction fails.
     pub fn timeout_ms(self, time_ms: u64, result: impl AsRef<[u8]>) -> Self {
         Wait(format!("{} timeout_ms={time_ms}", self.0)).with_bytes("result", result.as_ref())
     }

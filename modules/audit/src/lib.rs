@@ -1,6 +1,6 @@
 //! Records who changed which key, and when, in the transaction of the change.
 //!
-//! Records are private rows: that needs no further grant, and no client can change them.
+//! Records are stored as private rows, which need no extra grant and which no client can change.
 
 mod journal;
 mod list;

@@ -1,5 +1,5 @@
 //! The query `list`. Its cursor is the number of matches so far, and the last ID that was read.
-//! Later pages have older records, so new ones do not disturb them.
+//! Pages go from newer to older records, so records that are added meanwhile do not shift them.
 
 use std::num::NonZeroU64;
 

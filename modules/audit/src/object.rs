@@ -1,5 +1,5 @@
-//! What a record says of a Kubernetes object. It has no annotations, because `kubectl apply` copies
-//! the whole object into one, and that may be a Secret.
+//! The summary of a Kubernetes object in an audit record. It omits annotations, because
+//! `kubectl apply` copies the whole object into an annotation, and the object may be a Secret.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub struct Described {
     pub is_truncated: bool,
 }
 
-/// What is left for the objects of one request.
+/// The bytes and fuel that are left for summarising the objects of one request.
 pub struct Objects {
     bytes: usize,
     fuel: Budget,

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::object::{Described, Objects, Summary};
 
-/// The recorded part of a key, of a value, and of a user's name.
+/// The most bytes that a record keeps of a key, of a value, and of a user's name.
 pub const KEY_BYTES: usize = 512;
 const VALUE_BYTES: usize = 4_096;
 pub const USER_BYTES: usize = 256;
@@ -40,7 +40,7 @@ struct Record<'a> {
     truncated: bool,
 }
 
-/// What the records of one request share.
+/// The fields that all records of one request have in common.
 pub struct Request {
     caller: Caller,
     time: String,
@@ -112,7 +112,7 @@ impl Request {
     }
 }
 
-/// The first `limit` bytes at most. Text is not cut inside a character, so it remains text.
+/// Returns at most the first `limit` bytes. Valid UTF-8 is cut only between characters.
 pub fn beginning(bytes: &[u8], limit: usize) -> &[u8] {
     let Some(first) = bytes.get(..limit).filter(|_| bytes.len() > limit) else { return bytes };
     match str::from_utf8(first) {

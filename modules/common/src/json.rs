@@ -36,7 +36,7 @@ pub fn embed(json: &[u8]) -> Option<Box<RawValue>> {
     }
 }
 
-/// Formats milliseconds since 1970 as in RFC 3339. The order of the texts is that of the times.
+/// Formats milliseconds since 1970 as in RFC 3339. The texts sort in the same order as the times.
 pub fn timestamp(time_ms: u64) -> String {
     let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(LAST_TIME_MS));
     humantime::format_rfc3339_millis(time).to_string()

@@ -25,21 +25,21 @@ pub fn quoted(key: &[u8]) -> String {
     format!("{shown:?}{}", if key.len() > SHOWN_BYTES { "…" } else { "" })
 }
 
-/// The key of a delete whose range has room for only one. The revocation of a lease reaches `admit`
-/// as such deletes.
+/// If `operation` deletes a range that can hold only one key, returns that key. When a lease is
+/// revoked, `admit` receives one such delete for each of the lease's keys.
 pub fn single_key_range(operation: &Operation) -> Option<&[u8]> {
     let Operation::Delete { key, range_end: Some(end) } = operation else { return None };
     (end.split_last() == Some((&0, &key[..]))).then_some(&key[..])
 }
 
-/// The message lists what the module offers.
+/// The rejection for an unknown procedure. Its message lists the module's procedures.
 pub fn unknown_procedure<M: Module>(procedure: &str) -> Rejection {
     let known = Vec::from_iter(M::PROCEDURES.iter().map(|it| format!("{} `{}`", it.kind, it.name)));
     let message = format!("there is no such procedure {procedure:?}: {}", known.join(", "));
     Rejection::new(Code::Unimplemented, message)
 }
 
-/// For a cursor that this query did not return.
+/// The rejection for a cursor that this query did not return.
 pub fn invalid_cursor() -> Rejection {
     Rejection::invalid_argument("the page token is invalid: start the query again")
 }
@@ -52,7 +52,7 @@ pub fn require(reaction: Result<(), Rejection>) {
     }
 }
 
-/// Encodes numbers for a row or a cursor. The order of the bytes is that of the numbers.
+/// Encodes numbers for a row or a cursor. The bytes sort in the same order as the numbers.
 pub fn pack<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
     numbers.map(u64::to_be_bytes).as_flattened().to_vec()
 }

@@ -42,8 +42,8 @@ pub fn values_in(
     })
 }
 
-/// The fuel for a loop that can be continued later. It is half of what is left at its start, so
-/// that the last step may be as expensive as all others together.
+/// A fuel budget for a loop that can be resumed later. The budget is half of the fuel left at the
+/// start, so the final iteration may cost as much as all earlier ones without running out.
 pub struct Budget {
     reserve: u64,
 }

@@ -56,9 +56,9 @@ impl Functions {
 /// A compiled expression.
 pub struct Expression {
     tree: IdedExpr,
-    /// The names that it reads. Some may be those of types, such as `int`.
+    /// The variables that the expression reads. Type names such as `int` may be among them.
     pub variables: Variables,
-    /// The fields that it names, with every beginning of each path.
+    /// The field paths in the expression, and their prefixes: `a.b.c` also adds `a.b`.
     pub paths: Vec<Path>,
 }
 

@@ -1,4 +1,4 @@
-//! A JSON object of which an expression only selects fields. Unlike CEL's map, it needs no hashing.
+//! A JSON object for expressions that only select fields. Unlike CEL's map, it needs no hashing.
 
 use std::borrow::Cow;
 

@@ -17,7 +17,7 @@ use crate::{ByFormat, LazyCaller, Request, Rules, document};
 
 /// The variables of CEL expressions.
 pub const VARIABLES: [&str; 6] = ["object", "oldObject", "key", "value", "user", "roles"];
-/// Those of `cel_delete`.
+/// The variables of `cel_delete` expressions.
 pub const DELETE_VARIABLES: [&str; 5] = ["oldObject", "key", "value", "user", "roles"];
 
 pub struct Rule {
@@ -28,7 +28,7 @@ pub struct Rule {
     pub warns: bool,
     pub except_roles: Vec<String>,
     pub schema: Option<Schema>,
-    /// With its source.
+    /// The compiled expression and its source text.
     pub cel: Option<(Expression, String)>,
     pub cel_delete: Option<(Expression, String)>,
     pub regex: Option<Regex>,
@@ -37,7 +37,7 @@ pub struct Rule {
     pub max_delete: Option<u32>,
 }
 
-/// A put, with what has been computed from it for earlier rules.
+/// A put, with the results that earlier rules have computed from it, cached for later rules.
 pub struct Put<'a> {
     request: Request<'a>,
     key: &'a [u8],
@@ -136,7 +136,7 @@ impl Rule {
         self.message.clone().unwrap_or(explanation)
     }
 
-    /// The operator's message alone would be misleading if the check could not be made.
+    /// Explains a check that could not be evaluated. The rule's own message alone would mislead.
     pub fn undecided(&self, reason: String) -> String {
         self.message.as_ref().map(|message| format!("{message} ({reason})")).unwrap_or(reason)
     }

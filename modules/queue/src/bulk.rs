@@ -1,4 +1,4 @@
-//! The calls that change many jobs. Each is one log entry, so each is bounded.
+//! The calls that change many jobs. Each call is one log entry, so its number of jobs is limited.
 
 use common::config::Millis;
 use instar_sdk::{Code, Rejection};

@@ -8,8 +8,8 @@
 //! o QUEUE 0 TIME ID       its place in the order of delivery: the time at which it is available
 //! ```
 //!
-//! A job that is taken moves to the end of its timeout in that order. It therefore returns without
-//! a timer, and no call reads past jobs that are not available.
+//! Taking a job moves it, in that order, to the time at which its visibility timeout ends. It thus
+//! becomes available again without a timer, and no call has to skip unavailable jobs.
 
 use common::{pack, stored, unpack};
 use instar_sdk::{Code, Rejection, context, kv, store, timer};
@@ -52,8 +52,8 @@ pub fn next_id() -> Result<u64, Rejection> {
     Ok(id)
 }
 
-/// Returns a token that is higher than all earlier ones. It follows the wall clock, because a restore
-/// takes the rows back to before tokens that workers still hold.
+/// Returns a fencing token higher than all earlier ones. Tokens follow the wall clock, because a
+/// restore resets the stored counter to below tokens that workers may still hold.
 pub fn next_token() -> Result<u64, Rejection> {
     let shared = Shared::read()?;
     let serial = (shared.serial + 1).max(context::wall_time_ms().saturating_mul(TOKENS_PER_MS));

@@ -1,11 +1,11 @@
-//! Brings the ledger in line with the keys, in the background.
+//! Counts existing keys in the background, so that the ledger matches the stored keys.
 //!
 //! ```text
 //! c              the IDs of the quotas for which counting was last started
 //! t TASK QUOTA   a task that is not complete, with the last key that it has handled
 //! ```
 //!
-//! A module is not told when its configuration changes. `react` notices that the IDs differ.
+//! No hook reports a new configuration, so `react` compares the quotas' IDs with the row `c`.
 
 use common::{Budget, quoted, unpack};
 use instar_sdk::kv::{self, Refusal};

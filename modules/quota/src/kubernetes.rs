@@ -27,9 +27,9 @@ pub fn namespace(key: &[u8]) -> Option<&[u8]> {
 
 /// Whether an update must pass even over the limit.
 ///
-/// A deletion may start with an update, and takes more until the finalizers are gone. It may also
-/// wait for the status of an object that stays: an eviction updates the Pod and its disruption
-/// budget first, and a Job counts a Pod before it removes the Pod's finalizer.
+/// Kubernetes deletes an object through updates, until its finalizers are gone. A deletion may also
+/// wait for status updates of other objects: an eviction first updates the Pod and its disruption
+/// budget, and a Job counts a Pod before it removes the Pod's finalizer.
 pub fn is_exempt(stored: &[u8], new: &[u8]) -> bool {
     match Object::read(new) {
         Ok(object) if object.is_terminating() => true,

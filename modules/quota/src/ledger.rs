@@ -1,4 +1,4 @@
-//! What each key is charged, and the sums.
+//! The ledger: the size that is charged for each key, and the totals of each account.
 //!
 //! ```text
 //! k QUOTA KEY         the size that is charged for the key, and the account

@@ -1,8 +1,8 @@
 //! A token bucket. Its row holds only the time at which it will be full, so it never needs to be
 //! refilled, and a full bucket needs no row.
 //!
-//! That time holds only for the limit under which it was written. A second row has the rate and the
-//! time of that write. Version 0.1 does not know the second row, and rejects a longer first one.
+//! That time is valid only for the rate at which it was written, so a second row stores that rate
+//! and the time of the write. The row is separate because version 0.1 rejects a longer first row.
 
 use common::{pack, stored};
 use instar_sdk::{Code, Rejection, store, timer};

@@ -1,5 +1,5 @@
-//! The query `list`. After a key below a child prefix, it continues behind that prefix, so it reads
-//! few of the keys below it. Its cursor is the first key that may follow.
+//! The query `list`. Once it finds a key under a child prefix, it skips to the end of that prefix,
+//! so it reads few of the child's keys. Its cursor is the key at which the next page starts.
 
 use common::{Budget, Bytes, PAGE_BYTES};
 use instar_sdk::{Page, Rejection, kv};

@@ -42,8 +42,8 @@ impl Host {
         self.wall_time_ms = wall_time_ms;
     }
 
-    /// Advances replicated time and the wall clock, but fires no timer and expires no lease. Those
-    /// that become due are late at the next [`Self::advance`].
+    /// Advances replicated time and the wall clock, but fires no timer and expires no lease. Timers
+    /// and leases that become due are handled late, at the next [`Self::advance`].
     pub fn pass_ms(&mut self, time_ms: u64) {
         self.time_ms += time_ms;
         self.wall_time_ms = self.wall_time_ms.saturating_add(time_ms);

@@ -20,7 +20,7 @@ export interface Call<Config> {
   moment: Moment;
   /**
    * For a procedure or query with a name such as `push/*`, what follows the first slash. Under a
-   * mount, operators grant permissions by path, so it must act only on what that names.
+   * mount, operators grant permissions by path, so act only on the resource that the path names.
    */
   path?: string;
 }

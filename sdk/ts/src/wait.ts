@@ -1,4 +1,4 @@
-// The answer "not yet", with which a procedure makes its call wait.
+// `Wait`, with which a procedure suspends its call until a key or row changes, or time passes.
 
 import { bytes, type Data } from "./data.ts";
 import { Code, Rejection } from "./errors.ts";
@@ -20,9 +20,9 @@ export interface Condition {
 }
 
 /**
- * Throw this from a procedure to make its call wait. Its writes are discarded. The host runs it
- * again when something named here may have happened, so it must check its condition each time.
- * Meanwhile there is no log entry. The prefixes and the result may have about 2,000 bytes in all.
+ * Throw this from a procedure to make its call wait. Its writes are discarded. The host reruns the
+ * procedure when the awaited event may have happened, so it must check its condition each time.
+ * Waiting adds no log entries. The prefixes and the result may have about 2,000 bytes in all.
  */
 export class Wait extends Rejection {
   override name = "Wait";

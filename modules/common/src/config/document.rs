@@ -1,4 +1,4 @@
-//! Turns the bytes of a file into a YAML document that can be read in only one way.
+//! Decodes the bytes of a configuration file into a YAML document, and rejects ambiguous input.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ impl Included<'_> {
     }
 }
 
-/// Splits a configuration from the files after it. Each may have another encoding.
+/// Splits a configuration from the included files that follow it. Each has its own text encoding.
 pub fn split(config: &[u8]) -> Result<(&[u8], Vec<Included<'_>>), String> {
     let (own, mut rest) = until_include(config);
     let mut files = Vec::new();

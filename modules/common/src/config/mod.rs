@@ -1,6 +1,6 @@
-//! Parses configurations as people type them and editors save them.
+//! Parses a module's configuration, tolerating the variations that people and editors produce.
 //!
-//! Whatever has one meaning is accepted. Whatever has several is rejected with the reason.
+//! Input with only one possible meaning is accepted. Ambiguous input is rejected with the reason.
 
 mod document;
 mod scalar;
@@ -31,13 +31,13 @@ pub fn parse_with_files<T: DeserializeOwned + Default>(
     Ok((document::parse::<Option<T>>(own)?.unwrap_or_default(), files))
 }
 
-/// Reads optional text, for `deserialize_with`. A plain `String` would take `null` for a word.
+/// Reads optional text, for `deserialize_with`. A plain `String` would read `null` as "null".
 pub fn text_or_empty<'de, D: Deserializer<'de>>(parser: D) -> Result<String, D::Error> {
     Ok(Option::deserialize(parser)?.unwrap_or_default())
 }
 
-/// Fails if one of the required `prefixes` in a configuration's only list is `null` without quotes.
-/// Neither that word nor all keys are likely to be meant. A blank value does mean all keys.
+/// Fails if a `prefix` in the configuration's only list is an unquoted `null`, which is unlikely to
+/// mean either the text "null" or all keys. A blank value is accepted, and means all keys.
 pub fn check_no_null_prefix<'a>(
     config: &[u8],
     prefixes: impl Iterator<Item = &'a String>,
@@ -60,7 +60,7 @@ pub fn check_no_null_prefix<'a>(
     }
 }
 
-/// For a module without a configuration.
+/// Fails unless the configuration is empty. For a module that has no settings.
 pub fn check_empty(config: &[u8]) -> Result<(), &'static str> {
     config.is_empty().then_some(()).ok_or("this module takes no configuration")
 }

@@ -1,7 +1,7 @@
 //! The kind and metadata of a Kubernetes object, in one form for protobuf and for JSON.
 //!
-//! Other fields are left out for both. The decoder knows few of them, so a rule that tested for one
-//! would pass where it should fail.
+//! All other fields are left out in both encodings. The protobuf decoder knows only a few of them,
+//! so a rule that tested for such a field would pass where it should fail.
 
 mod protobuf;
 #[cfg(test)]
@@ -105,7 +105,7 @@ struct Owner {
     block_owner_deletion: bool,
 }
 
-/// Why a value has no kind and metadata. The text has nothing of the value.
+/// Why a value's kind and metadata cannot be read. The message never quotes the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Unreadable {
@@ -131,7 +131,7 @@ impl Object {
         object.ok_or(Unreadable::Malformed)
     }
 
-    /// Whether its deletion has begun. That cannot be cancelled.
+    /// Whether the object's deletion has begun. A deletion cannot be cancelled.
     pub fn is_terminating(&self) -> bool {
         self.metadata.deletion_timestamp.is_some()
     }
