@@ -4,7 +4,7 @@ use crate::instar::v1::Usage;
 use crate::instar::v1::top_request::Sort;
 
 impl Usage {
-    /// Adds up all figures but `lag`, of which the higher one counts.
+    /// Adds `more` to this usage. Every metric is summed, except `lag`, which takes the maximum.
     pub fn add(&mut self, more: &Usage) {
         self.requests += more.requests;
         self.bytes_in += more.bytes_in;
@@ -18,7 +18,7 @@ impl Usage {
         self.leases = self.leases.saturating_add(more.leases);
     }
 
-    /// The figure by which `sort` orders rows.
+    /// The metric by which `sort` orders rows.
     pub fn sorted_by(&self, sort: Sort) -> f64 {
         match sort {
             Sort::Work => self.work,

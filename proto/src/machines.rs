@@ -1,4 +1,4 @@
-//! Reads the status of state machines, for the server and its clients alike.
+//! Helpers that interpret the status of state machines, shared by the server and its clients.
 
 use std::fmt;
 
@@ -9,8 +9,8 @@ use crate::instar::v1::{Component, DryRun, Machines, MigrationLoad, RolledBack};
 /// The schemas from this one on have an author's tables.
 const FIRST_OWN_SCHEMA: u32 = 1_000;
 
-/// Whether these are the numbers of a built-in state machine. An author's has a version such as `0.1.0` or
-/// `1.0.0+mine`.
+/// Whether this version and schema belong to a built-in state machine. A custom state machine has a
+/// version such as `0.1.0` or `1.0.0+mine`, or a schema of at least `FIRST_OWN_SCHEMA`.
 pub fn is_built_in(version: &str, schema_version: u32) -> bool {
     let numbers: Result<Vec<u64>, _> = version.split('.').map(str::parse).collect();
     matches!(numbers.as_deref(), Ok([1..=u64::MAX, _, _])) && schema_version < FIRST_OWN_SCHEMA
@@ -25,8 +25,8 @@ impl Machines {
         self.component(&self.active).is_some_and(Component::is_own)
     }
 
-    /// The name and the version of a state machine. The start of its digest tells it from another with
-    /// the same ones, and stands for unknown ones.
+    /// Formats a state machine as its name and version. The start of its digest is added if another
+    /// component has the same name and version, and is used alone if the name is unknown.
     pub fn title(&self, digest: &[u8]) -> String {
         let hex = digest.iter().take(6);
         let short = hex.fold("sha256:".to_owned(), |text, byte| format!("{text}{byte:02x}"));
@@ -43,7 +43,7 @@ impl Machines {
         }
     }
 
-    /// Says which state machine was rolled back automatically, and why, if the last one was.
+    /// If the last rollback was automatic, says which state machine was rolled back, and why.
     pub fn automatic_rollback(&self) -> Option<String> {
         let rollback @ RolledBack { machine, index, fault, .. } = self.rolled_back.as_ref()?;
         let why = match rollback.cause() {
@@ -73,14 +73,15 @@ impl fmt::Display for MigrationLoad {
 }
 
 impl Component {
-    /// Whether it is an author's state machine, whose rules a built-in one lacks.
+    /// Whether this is a custom state machine, whose rules a built-in one lacks.
     pub fn is_own(&self) -> bool {
         let is_described = !self.name.is_empty();
         !self.library.is_empty() || is_described && !is_built_in(&self.version, self.schema_version)
     }
 
-    /// The voters' dry run that matters most: one that has failed, one that goes on, or else the one
-    /// that has covered most. `None` if none was made.
+    /// Picks the voter's dry run to report, preferring failed, then running, complete and
+    /// incomplete runs. Among equals it picks the run that replayed the most writes. `None` if
+    /// there is no such run.
     pub fn dry_run(&self) -> Option<&DryRun> {
         let with = |status| {
             let all = self.voters.iter().filter_map(|voter| voter.dry_run.as_ref());

@@ -1,4 +1,4 @@
-//! What follows from a member's [`ServingState`], for its peers and for the tools.
+//! Helpers that interpret a member's [`ServingState`], shared by its peers and by the tools.
 //!
 //! `Unknown` counts as healthy: a member of an earlier release is judged only by whether it responds.
 
