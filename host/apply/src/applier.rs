@@ -24,7 +24,6 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use instar_env::{Bug, RarePath};
 use instar_metrics::metrics;
-use instar_raft::clock::ReplicatedClock;
 use instar_raft::error::ProposeError;
 use instar_raft::log::sync_scheduler::SyncScheduler;
 use instar_raft::membership::AppliedMembership;
@@ -62,7 +61,6 @@ pub struct RaftLinks {
     pub member_id: u64,
     pub handles: Arc<Handles>,
     pub status: Arc<MemberStatus>,
-    pub clock: Arc<ReplicatedClock>,
     /// The state on disk covers the log up to this index. The log is never purged beyond it.
     pub durable_applied_index: Arc<AtomicU64>,
     pub sync_scheduler: Arc<SyncScheduler>,
@@ -302,7 +300,7 @@ impl Applier {
         operation_metrics::applied(&commands, &outcomes, keys);
         self.change_log.applied(&commands, &outcomes);
         self.outputs.feed.publish(revision, events);
-        self.raft.clock.observe(time_ms);
+        self.raft.status.clock.observe(time_ms);
         if let Some(membership) = membership {
             membership::publish(&self.raft.status, self.raft.member_id, membership);
         }
@@ -453,7 +451,7 @@ impl Applier {
         let applied_index = view.applied_state().applied_index();
         self.raft.durable_applied_index.store(applied_index, Ordering::Release);
         self.outputs.feed.publish(view.applied_state().revision, None);
-        self.raft.clock.observe(view.applied_state().time_ms);
+        self.raft.status.clock.observe(view.applied_state().time_ms);
         self.outputs
             .digests
             .restart_from(Digest { index: applied_index, digest: view.applied_state().digest });

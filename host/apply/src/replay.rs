@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_raft::clock::ReplicatedClock;
 use instar_raft::handle::RaftChannels;
 use instar_raft::membership::AppliedMembership;
 use instar_raft::status::MemberStatus;
@@ -49,7 +48,6 @@ impl Replay {
             member_id: 0,
             handles: Arc::new(Handles::new(0, &channels)),
             status: status.clone(),
-            clock: Arc::new(ReplicatedClock::starting_at(applied_state.time_ms)),
             durable_applied_index: Arc::default(),
             sync_scheduler: Arc::default(),
             read_log: Box::new(|_, _| Ok(Vec::new())),

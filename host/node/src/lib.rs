@@ -334,7 +334,6 @@ fn raft_links(shared: &Shared<Outcome>) -> RaftLinks {
         member_id: shared.peers.own_id(),
         handles: shared.handles.clone(),
         status: shared.status.clone(),
-        clock: shared.clock.clone(),
         durable_applied_index: shared.durable_applied_index.clone(),
         sync_scheduler: shared.sync_scheduler.clone(),
         read_log: Box::new(move |first, last| log.read_chunk(first, last)),

@@ -17,7 +17,6 @@ use instar_apply::handles::Handle;
 use instar_apply::module::timers::{self, Plan, plan};
 use instar_env::tick;
 use instar_raft::builder::Shared;
-use instar_raft::clock::ReplicatedClock;
 use instar_raft::status::MemberStatus;
 use instar_raft::types::Command;
 use instar_runtime::Outcome;
@@ -39,7 +38,6 @@ const ROUND_GROWTH: usize = 4;
 pub struct ModuleTimers {
     views: Views,
     status: Arc<MemberStatus>,
-    clock: Arc<ReplicatedClock>,
     handle: Arc<Handle>,
 }
 
@@ -52,8 +50,7 @@ fn next_round(timers: usize, apply_time: Duration) -> usize {
 impl ModuleTimers {
     pub fn new(shared: &Shared<Outcome>, views: Views) -> Self {
         let status = shared.status.clone();
-        let clock = shared.clock.clone();
-        ModuleTimers { views, status, clock, handle: shared.handles.own() }
+        ModuleTimers { views, status, handle: shared.handles.own() }
     }
 
     pub async fn run(self) {
@@ -63,7 +60,7 @@ impl ModuleTimers {
             let applied_index = self.status.indices.applied();
             let leads = self.status.leader.leads();
             let Plan { fire, wait_ms } = if leads {
-                self.checked(plan(&self.views.latest(), self.clock.now_ms()))
+                self.checked(plan(&self.views.latest(), self.status.clock.now_ms()))
             } else {
                 Plan::default()
             };
@@ -110,7 +107,7 @@ impl ModuleTimers {
                 1
             };
             let earliest = self.checked(timers::earliest(&*self.views.latest(), &module, limit));
-            let now_ms = self.clock.now_ms();
+            let now_ms = self.status.clock.now_ms();
             timers = earliest.iter().filter(|(due_ms, _)| *due_ms <= now_ms).count();
             // A disabled module's timers stay due.
             if timers > 0 && !self.is_enabled(&module) {

@@ -14,7 +14,6 @@ use instar_env::tunable;
 use instar_storage::{Log, LogState, Views};
 use tokio::sync::{Notify, mpsc};
 
-use super::clock::ReplicatedClock;
 use super::config::{RaftOptions, openraft_config};
 use super::consensus::Consensus;
 use super::disk_watchdog;
@@ -52,7 +51,6 @@ pub struct Shared<R> {
     pub status: Arc<MemberStatus>,
     pub handles: Arc<RaftHandles<R>>,
     pub peers: Arc<Peers>,
-    pub clock: Arc<ReplicatedClock>,
     pub log: LogStore,
     pub sync_scheduler: Arc<SyncScheduler>,
     /// The state on disk covers the log up to this index. The log is never purged beyond it.
@@ -116,11 +114,11 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
             options.snapshot_directory.clone(),
             options.connector.clone(),
         );
+        status.clock.observe(view.applied_state().time_ms);
         let shared = Shared {
             status,
             handles: Arc::new(RaftHandles::new(options.client_runtimes, &channels)),
             peers: Arc::new(peers),
-            clock: Arc::new(ReplicatedClock::starting_at(view.applied_state().time_ms)),
             log,
             sync_scheduler,
             durable_applied_index,
@@ -148,7 +146,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         disk_watchdog::start(&self.shared.handles, self.shared.status.clone())?;
         let raft = self.start_openraft(apply, tunnel_ends).await?;
         let Self { options, views, shared, flushes, proposal_sender, proposals, reads } = self;
-        let Shared { handles, peers, clock, log, sync_scheduler, .. } = shared;
+        let Shared { handles, peers, log, sync_scheduler, .. } = shared;
         let request_timeout = options.request_timeout;
         let leader = LeaderClient::new(raft.clone(), peers.clone());
         let membership =
@@ -187,7 +185,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         // A member stops only once, so one slot is enough.
         let (drain_sender, drains) = mpsc::channel(1);
         let (own_handle, published) = (handles.own(), Arc::new(Notify::new()));
-        let proposer = Proposer::new(raft.clone(), peers.clone(), clock.clone(), handles);
+        let proposer = Proposer::new(raft.clone(), peers.clone(), handles);
         tokio::spawn(proposer.run(proposals, drains));
         tokio::spawn(read_index::serve_reads(leader.clone(), log, request_timeout, reads));
         tokio::spawn(async move { own_handle.run().await });
@@ -200,7 +198,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let (own, changer) = (local_member(&options), membership.clone());
         let publisher = Publisher { own, peers, changer, handler, request_timeout };
         tokio::spawn(publisher.run(published.clone()));
-        Ok(Arc::new(Consensus::new(leader, clock, membership, drain_sender, published, &options)))
+        Ok(Arc::new(Consensus::new(leader, membership, drain_sender, published, &options)))
     }
 
     async fn start_openraft(

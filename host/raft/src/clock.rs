@@ -3,9 +3,18 @@
 //! The leader stamps each entry with the last applied time plus the monotonic time elapsed since.
 //! Such a timestamp is only meaningful relative to others in the same log. Entries also carry the
 //! leader's wall clock, which modules may show but nothing in the host depends on.
+//!
+//! A member that restarts knows only the time of the last entry, which is long ago in an idle cluster.
+//! Heartbeats and their responses therefore carry the time too, so that all members agree on it.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Instant, SystemTime};
+
+/// Subtracted from a peer's time. Each clock rounds to whole milliseconds, so two members would otherwise
+/// keep advancing each other.
+const ROUNDING_MS: u64 = 2;
+/// A later time is invalid, and could overflow the clock.
+const PEER_TIME_MAX_MS: u64 = 1 << 62;
 
 /// Milliseconds since 1970, or 0 if the clock is set to an earlier date.
 pub fn wall_time_ms() -> u64 {
@@ -20,12 +29,13 @@ pub struct ReplicatedClock {
     offset_ms: AtomicI64,
 }
 
-impl ReplicatedClock {
-    /// Starts at `time_ms`, the timestamp of the last applied entry.
-    pub fn starting_at(time_ms: u64) -> Self {
-        Self { started: Instant::now(), offset_ms: AtomicI64::new(time_ms as i64) }
+impl Default for ReplicatedClock {
+    fn default() -> Self {
+        Self { started: Instant::now(), offset_ms: AtomicI64::new(0) }
     }
+}
 
+impl ReplicatedClock {
     pub fn now_ms(&self) -> u64 {
         (self.offset_ms.load(Ordering::Acquire) + self.elapsed_ms()).max(0) as u64
     }
@@ -33,6 +43,13 @@ impl ReplicatedClock {
     /// Advances the clock to an applied entry's timestamp. The clock never goes backwards.
     pub fn observe(&self, time_ms: u64) {
         self.offset_ms.fetch_max(time_ms as i64 - self.elapsed_ms(), Ordering::AcqRel);
+    }
+
+    /// Advances the clock to the time in a peer's heartbeat or response.
+    pub fn observe_peer(&self, time_ms: u64) {
+        if time_ms <= PEER_TIME_MAX_MS {
+            self.observe(time_ms.saturating_sub(ROUNDING_MS));
+        }
     }
 
     fn elapsed_ms(&self) -> i64 {
@@ -46,11 +63,27 @@ mod tests {
 
     #[test]
     fn clock_follows_applied_entries_and_never_goes_back() {
-        let clock = ReplicatedClock::starting_at(5_000);
+        let clock = ReplicatedClock::default();
+        clock.observe(5_000);
         assert!(clock.now_ms() >= 5_000);
         clock.observe(9_000);
         assert!(clock.now_ms() >= 9_000);
         clock.observe(100);
         assert!(clock.now_ms() >= 9_000);
+    }
+
+    #[test]
+    fn peers_agree_without_advancing_each_other() {
+        let started = Instant::now();
+        let (ahead, restarted) = (ReplicatedClock::default(), ReplicatedClock::default());
+        ahead.observe(1_000_000);
+        for _ in 0..100_000 {
+            restarted.observe_peer(ahead.now_ms());
+            ahead.observe_peer(restarted.now_ms());
+        }
+        restarted.observe_peer(u64::MAX);
+        let now_ms = restarted.now_ms();
+        let latest_ms = 1_000_001 + started.elapsed().as_millis() as u64;
+        assert!((1_000_000 - ROUNDING_MS..=latest_ms).contains(&now_ms), "{now_ms}");
     }
 }

@@ -11,7 +11,6 @@ use proto::instar::peer::{LoadRequest, LoadResponse};
 use proto::instar::v1::{RoundTrips, ServingState};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::clock::ReplicatedClock;
 use super::config::RaftOptions;
 use super::error::{ExitReason, MoveLeaderError, ProposeError};
 use super::membership::{MemberRecord, MembershipChange};
@@ -36,7 +35,6 @@ pub struct Consensus {
     runtime: tokio::runtime::Handle,
     own_id: u64,
     status: Arc<MemberStatus>,
-    clock: Arc<ReplicatedClock>,
     peers: Arc<Peers>,
     membership: Arc<MembershipChanger>,
     /// Asks the proposer to report when it holds no proposal.
@@ -54,7 +52,6 @@ impl Consensus {
     /// Must be called on the Raft runtime.
     pub(super) fn new(
         leader: LeaderClient,
-        clock: Arc<ReplicatedClock>,
         membership: Arc<MembershipChanger>,
         drains: mpsc::Sender<oneshot::Sender<()>>,
         published: Arc<Notify>,
@@ -68,7 +65,6 @@ impl Consensus {
             own_id: peers.own_id(),
             status: peers.status().clone(),
             election_timeout: peers.election_timeout(),
-            clock,
             peers,
             membership,
             drains,
@@ -146,7 +142,7 @@ impl Consensus {
 
     /// This member's estimate of the replicated time.
     pub fn time_ms(&self) -> u64 {
-        self.clock.now_ms()
+        self.status.clock.now_ms()
     }
 
     /// The current leader. `None` if this member has lost contact with it, or cannot follow it.

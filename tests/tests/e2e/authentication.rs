@@ -6,6 +6,8 @@ mod commands;
 mod jwt;
 mod secrets;
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, bail, ensure};
 use proto::authpb::{Permission, UserAddOptions};
 use proto::etcdserverpb as pb;
@@ -165,6 +167,31 @@ pub async fn tokens_are_valid_cluster_wide(ctx: TestContext) -> Result<Verdict> 
     cluster.start_all().await?;
     check_permissions_on_all(&cluster, &token).await.context("after a restart")?;
     check_token_invalidation(&cluster, token).await?;
+    Ok(Verdict::Passed)
+}
+
+/// An idle cluster logs no entry, from which a restarted member could learn the replicated time.
+pub async fn tokens_keep_their_age_through_restarts(ctx: TestContext) -> Result<Verdict> {
+    const TTL_S: u64 = 3;
+    needs_instar!(ctx, "an etcd member loses its tokens on restart");
+    let mut cluster = plan(&ctx, 3).flag("auth-token-ttl", TTL_S).start().await?;
+    let leader = cluster.leader().await?;
+    let follower = (leader + 1) % 3;
+    enable_auth(&cluster.client(leader)).await?;
+    let expired = sign_in(&cluster, leader, ALICE).await?;
+    // Polling would renew the token.
+    tokio::time::sleep(Duration::from_secs(TTL_S + 1)).await;
+    cluster.members[follower].kill();
+    cluster.members[follower].start().await?;
+    let use_on_leader = async || {
+        let token = cluster.client(follower).authenticate(ALICE.0, ALICE.1).await?;
+        cluster.client(leader).with_token(&token).get("alice/a").await
+    };
+    let used = cluster.members[leader].retry_until_ok(use_on_leader).await;
+    used.context("a token of a restarted member")?;
+    cluster.kill_all();
+    cluster.start_all().await?;
+    wait_rejected(&cluster, &expired).await.context("after a restart of all members")?;
     Ok(Verdict::Passed)
 }
 

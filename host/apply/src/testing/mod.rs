@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use instar_raft::clock::ReplicatedClock;
 use instar_raft::handle::RaftChannels;
 use instar_raft::membership::AppliedMembership;
 use instar_raft::status::MemberStatus;
@@ -143,7 +142,6 @@ impl Replica {
             member_id: self.id,
             handles: Arc::new(Handles::new(1, &self.links(status.clone()))),
             status,
-            clock: Arc::new(ReplicatedClock::starting_at(applied_state.time_ms)),
             durable_applied_index: Arc::default(),
             sync_scheduler: Arc::default(),
             read_log: Box::new(move |first, last| {

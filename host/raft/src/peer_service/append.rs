@@ -105,6 +105,7 @@ impl AppendService {
             let traffic = metrics().peers.traffic(from);
             traffic.received_bytes.inc_by(message.encoded_len() as u64);
             let (room_bytes, report) = (message.room_bytes, leader_report(&message));
+            peers.status().clock.observe_peer(message.time_ms);
             let request = append_request(message).map_err(invalid)?;
             let result = match open.elections().heard_leader(request.vote) {
                 Ok(()) => {
@@ -125,6 +126,7 @@ impl AppendService {
                 room_bytes: Some(disk_space::room_bytes(peers.status())),
                 serving: serving.state.into(),
                 append_bytes: inflow.bytes(),
+                time_ms: peers.status().clock.now_ms(),
                 ..append_response(result)
             };
             traffic.sent_bytes.inc_by(response.encoded_len() as u64);

@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use super::batcher::{Batcher, InFlightBatch};
 use super::log_space::{LogClaim, LogSpace};
 use super::retry_queue::RetryQueue;
-use crate::clock::{ReplicatedClock, wall_time_ms};
+use crate::clock::wall_time_ms;
 use crate::error::ProposeError;
 use crate::handle::RaftHandles;
 use crate::limits;
@@ -58,7 +58,6 @@ pub struct Proposer<R> {
     raft: Raft,
     peers: Arc<Peers>,
     status: Arc<MemberStatus>,
-    clock: Arc<ReplicatedClock>,
     handles: Arc<RaftHandles<R>>,
     /// Proposing pauses after this long without contact with the leader (on the leader, with a
     /// quorum).
@@ -67,16 +66,11 @@ pub struct Proposer<R> {
 }
 
 impl<R: Send + 'static> Proposer<R> {
-    pub fn new(
-        raft: Raft,
-        peers: Arc<Peers>,
-        clock: Arc<ReplicatedClock>,
-        handles: Arc<RaftHandles<R>>,
-    ) -> Self {
+    pub fn new(raft: Raft, peers: Arc<Peers>, handles: Arc<RaftHandles<R>>) -> Self {
         let status = peers.status().clone();
         let leader_timeout = peers.election_timeout() * 2;
         let log_space = LogSpace::new(status.budget.clone());
-        Self { raft, peers, status, clock, handles, leader_timeout, log_space }
+        Self { raft, peers, status, handles, leader_timeout, log_space }
     }
 
     /// Runs until every sender of proposals is gone. A request on `drains` completes once no
@@ -190,7 +184,7 @@ impl<R: Send + 'static> Proposer<R> {
         failures: &mpsc::UnboundedSender<Failure>,
     ) {
         let in_flight = Arc::new(in_flight);
-        let time_ms = self.clock.now_ms();
+        let time_ms = self.status.clock.now_ms();
         let wall_time_ms = wall_time_ms();
         let disks_are_full = self.status.room.is_full();
         let mut rest = batch;

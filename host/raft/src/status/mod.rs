@@ -28,6 +28,7 @@ pub use self::service::ServiceStatus;
 pub use self::serving::{ClientPolicy, LeaderReport, OutOfService, Serving};
 use super::awaited::Awaited;
 use super::background::BackgroundCommands;
+use super::clock::ReplicatedClock;
 use super::disk_health::DiskHealth;
 use super::operator_choice::OperatorChoice;
 use super::quorum_clock::QuorumClock;
@@ -44,6 +45,7 @@ pub struct MemberStatus {
     pub disk: Arc<DiskHealth>,
     pub budget: DiskBudget,
     pub room: WriteRoom,
+    pub clock: ReplicatedClock,
     pub quorum_clock: QuorumClock,
     pub background: BackgroundCommands,
     pub operator_choice: OperatorChoice,
@@ -73,6 +75,7 @@ impl MemberStatus {
             exit: Arc::default(),
             checkpoints: Arc::new(Checkpoints::new(disk.clone())),
             disk,
+            clock: ReplicatedClock::default(),
             quorum_clock: QuorumClock::new(Instant::now()),
             background: BackgroundCommands::default(),
             operator_choice: OperatorChoice::default(),

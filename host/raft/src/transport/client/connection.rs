@@ -167,6 +167,7 @@ impl Connection {
         let acknowledged = request.prev_log_id.map_or(0, |it| it.index);
         self.state.note_log_busy(response.log_busy);
         self.state.note_serving(response.serving());
+        self.peers.status().clock.observe_peer(response.time_ms);
         self.note_room(response.room_bytes, acknowledged);
         self.check_delivery(&response, sent, acknowledged);
         if response.needs_tunnel {
@@ -217,6 +218,7 @@ impl Connection {
         let status = self.peers.status();
         message.room_bytes = Some(status.room.bytes());
         message.set_serving(status.service.state());
+        message.time_ms = status.clock.now_ms();
         message.misses_entries =
             self.state.is_stuck() && request.leader_commit > request.prev_log_id;
         let traffic = metrics().peers.traffic(self.target);
