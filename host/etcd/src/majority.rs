@@ -94,8 +94,8 @@ impl Count {
             // wait for the leader to exit: it tries to transfer leadership for 7 s, which would add to the
             // downtime.
             format!(
-                "stop all remaining etcd members ({}) together, and start Instar on them once the \
-                 followers have exited",
+                "stop all remaining etcd members ({}) together, and start Instar on each as soon as \
+                 its etcd has exited",
                 on_etcd.join(", ")
             )
         }

@@ -38,8 +38,9 @@ pub fn open_files(limits: &str) -> Finding {
 /// Checks fsync latency.
 pub fn disk(directory: &Path, took: Duration) -> Finding {
     let shown = directory.display();
-    let how_long = go::duration(took);
-    let text = format!("disk: fsync in {shown} takes {how_long} (second slowest)");
+    let how_long = go::duration(Duration::from_micros(took.as_micros() as u64));
+    let text =
+        format!("disk: fsync in {shown} takes {how_long} (the second slowest write of the test)");
     if took <= FSYNC_MAX {
         Finding::Ok(text)
     } else {
@@ -136,7 +137,10 @@ mod tests {
         let disk = |took_ms| disk(Path::new("/data"), Duration::from_millis(took_ms));
         assert!(is_ok(&disk(2)));
         let Finding::Problem(summary, _) = disk(25) else { panic!("25 ms is too slow") };
-        assert_eq!(summary, "disk: fsync in /data takes 25ms (second slowest)");
+        assert_eq!(
+            summary,
+            "disk: fsync in /data takes 25ms (the second slowest write of the test)"
+        );
     }
 
     #[test]
