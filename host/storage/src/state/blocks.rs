@@ -396,6 +396,14 @@ impl<'a> BlockReader<'a> {
         }
     }
 
+    /// Bypasses redb's cache from the start, if `rows` values like this one make the read large.
+    pub(super) fn expect(&mut self, rows: usize, stored: &[u8]) {
+        let bytes = self.pointer(stored).map_or(0, |it| it.length as usize);
+        if self.direct.is_none() && rows.saturating_mul(bytes) >= limits::DIRECT_READ_FROM_BYTES {
+            self.read_bytes = limits::DIRECT_READ_FROM_BYTES;
+        }
+    }
+
     /// The length of `value`, without reading its blocks.
     pub(super) fn value_bytes(&self, stored: &[u8]) -> usize {
         self.pointer(stored).map_or(stored.len(), Pointer::value_bytes)

@@ -56,6 +56,15 @@ impl<'a> FileRows<'a> {
         reverse: bool,
         visit: Visit<'_>,
     ) -> Result<(), StorageError> {
+        // Opening a cursor costs two searches.
+        if let (Bound::Included(key), Bound::Excluded(end)) = bounds
+            && end.strip_suffix(&[0]) == Some(key)
+        {
+            if let Some(stored) = self.get(key)? {
+                let _ = visit(key, values.value(stored.value())?);
+            }
+            return Ok(());
+        }
         let table = self.within(bounds);
         let mut range = ReadableTable::range::<&[u8]>(self.rows, bounds).map_err(failed)?;
         loop {
@@ -104,7 +113,7 @@ impl<'a> FileRows<'a> {
         self,
         mut values: BlockReader<'_>,
         buffer: &BufferedRows,
-        keys: impl Iterator<Item = &'k [u8]>,
+        mut keys: impl ExactSizeIterator<Item = &'k [u8]>,
         visit: VisitValue<'_>,
     ) -> Result<bool, StorageError> {
         let rows = self.rows;
@@ -113,7 +122,7 @@ impl<'a> FileRows<'a> {
         let mut searches = 0;
         let first_buffered = buffer.first();
         let mut flow = ControlFlow::Continue(());
-        for key in keys {
+        while let Some(key) = keys.next() {
             if flow.is_break() {
                 break;
             }
@@ -154,6 +163,7 @@ impl<'a> FileRows<'a> {
             if found.value() != key {
                 return Ok(false);
             }
+            values.expect(keys.len(), value.value());
             flow = visit(values.value(value.value())?);
             cursor = Some(range);
         }

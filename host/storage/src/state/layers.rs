@@ -29,6 +29,12 @@ pub(super) fn within<'r, V>(
 ) -> &'r [(Bytes, V)] {
     let before = |key: &[u8]| rows.partition_point(|(own, _)| &own[..] < key);
     let through = |key: &[u8]| rows.partition_point(|(own, _)| &own[..] <= key);
+    // A large entry appends rows, and reads earlier ones.
+    if let (Bound::Excluded(end), Some((lowest, _))) = (end, rows.first())
+        && end <= lowest
+    {
+        return &[];
+    }
     let first = match start {
         Bound::Included(key) => before(key),
         Bound::Excluded(key) => through(key),

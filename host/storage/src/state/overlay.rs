@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::derived::Leaf;
 use super::table_writes::{TableWrites, Written};
 use crate::limits;
 use crate::tables::{
@@ -36,6 +37,8 @@ pub struct Overlay {
     /// An arena for keys and values, so that many rows share one allocation.
     arena: BytesMut,
     next_arena_bytes: usize,
+    /// The table, leaf and position of the row after the one that `remove` found last in `base`.
+    next_row: Option<(TableId, Leaf, usize)>,
 }
 
 /// A position between two entries of an [`Overlay`], to which it can be rolled back.
@@ -81,6 +84,7 @@ impl Overlay {
             digest: Xxh3::new(),
             arena: BytesMut::new(),
             next_arena_bytes: limits::OVERLAY_FIRST_ARENA_BYTES,
+            next_row: None,
         }
     }
 
@@ -109,8 +113,25 @@ impl Overlay {
         let entry = self.entry;
         match self.write_deletion(table, key)? {
             Some(before) => Ok(before.entry != entry && before.value.is_some()),
-            None => Ok(self.base.value_bytes(table, key)?.is_some()),
+            None => self.base_has(table, key),
         }
+    }
+
+    /// A large delete or a compaction removes adjacent rows, so this tries the next row before it searches.
+    fn base_has(&mut self, table: TableId, key: &[u8]) -> Result<bool, StorageError> {
+        if let Some((last_table, leaf, at)) = &mut self.next_row
+            && *last_table == table
+            && *at < leaf.len()
+            && leaf.key(*at) == key
+        {
+            *at += 1;
+            return Ok(true);
+        }
+        let Some(leaf) = self.base.leaf(table, key)? else {
+            return Ok(self.base.value_bytes(table, key)?.is_some());
+        };
+        self.next_row = leaf.find(key).ok().map(|at| (table, leaf.clone(), at + 1));
+        Ok(self.next_row.is_some())
     }
 
     /// Deletes a range, with bounds as in `Tables::scan`. Returns the number of deleted rows.

@@ -12,7 +12,7 @@ use super::blocks::{BlockReader, Blocks, Marker, open_blocks};
 use super::buffered_rows::BufferedRows;
 use super::catch_panic::guarded;
 use super::database::{FILE, failed, table_name};
-use super::derived::{DerivedTable, RowSet};
+use super::derived::{DerivedTable, Leaf, RowSet};
 use super::file_rows::{FileRows, Rows};
 use super::overlay::Writes;
 use super::pages::VerifiedFile;
@@ -326,6 +326,14 @@ impl View {
                 }),
             },
         }
+    }
+
+    /// The only leaf of a derived table that can have this key. `None` for a durable table.
+    pub(super) fn leaf(&self, table: TableId, key: &[u8]) -> Result<Option<&Leaf>, StorageError> {
+        Ok(match self.table(table)? {
+            Open::Derived(derived) => Some(derived.rows.leaf(key)),
+            Open::Durable(..) => None,
+        })
     }
 
     /// Scans a durable table from `start` on, and leaves compressed values as they are.

@@ -386,6 +386,27 @@ fn only_a_row_from_before_the_entry_counts_as_removed() {
     assert_eq!(remove_all(&mut overlay), [false; 4]);
 }
 
+/// The result decides an entry's fuel, so it must not depend on the order of removals or on the tree's shape.
+#[test]
+fn removals_in_any_order_find_the_rows_that_exist() {
+    let (directory, mut random) = (super::scratch(), StdRng::seed_from_u64(seed()));
+    let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
+    let exists = Vec::from_iter((0..2_000).map(|_| random.random_bool(0.9)));
+    let mut overlay = state.overlay();
+    for number in (0..exists.len()).filter(|number| exists[*number]) {
+        overlay.put(INDEX, &number.to_be_bytes(), b"").unwrap();
+    }
+    state.commit(overlay.into_writes(), applied_state(1)).unwrap();
+    let (mut overlay, mut left, mut number) = (state.overlay(), exists, 0);
+    for _ in 0..3_000 {
+        let step = if random.random_bool(0.95) { 1 } else { random.random_range(0..left.len()) };
+        number = (number + step) % left.len();
+        assert!(!overlay.remove(ROWS, &number.to_be_bytes()).unwrap(), "another table");
+        let was_there = std::mem::take(&mut left[number]);
+        assert_eq!(overlay.remove(INDEX, &number.to_be_bytes()).unwrap(), was_there, "{number}");
+    }
+}
+
 /// Each batch overwrites and deletes the last rows, and adds more after them.
 #[test]
 fn large_batches_are_stored_like_small_ones() {

@@ -52,10 +52,11 @@ impl Node {
         }
     }
 
-    pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
+    /// The only leaf that can have this key.
+    pub fn leaf(&self, key: &[u8]) -> &Leaf {
         match self {
-            Self::Leaf(leaf) => leaf.find(key).ok().map(|at| leaf.value(at)),
-            Self::Branch(branch) => branch.children[branch.position(key)].0.get(key),
+            Self::Leaf(leaf) => leaf,
+            Self::Branch(branch) => branch.children[branch.position(key)].0.leaf(key),
         }
     }
 

@@ -41,7 +41,13 @@ impl RowSet {
     }
 
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
-        self.root.get(key)
+        let leaf = self.leaf(key);
+        leaf.find(key).ok().map(|at| leaf.value(at))
+    }
+
+    /// The only leaf that can have this key.
+    pub fn leaf(&self, key: &[u8]) -> &Leaf {
+        self.root.leaf(key)
     }
 
     /// Asserts the invariants of the whole tree, or of the nodes above the key `only`.
