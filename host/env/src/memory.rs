@@ -17,11 +17,17 @@ thread_local! {
 }
 
 /// Releases what this thread has freed, unless it has done so recently.
-#[allow(unsafe_code, reason = "the allocator has only a C function for it")]
 pub fn release_freed() {
-    if simulator::current().is_some()
-        || RELEASED_AT.get().is_some_and(|at| at.elapsed() < RELEASE_INTERVAL)
-    {
+    if RELEASED_AT.get().is_none_or(|at| at.elapsed() >= RELEASE_INTERVAL) {
+        release_freed_now();
+    }
+}
+
+/// Call it after large buffers were freed. The allocator would otherwise reuse their pages for a few small
+/// objects, which then keep all those pages resident.
+#[allow(unsafe_code, reason = "the allocator has only a C function for it")]
+pub fn release_freed_now() {
+    if simulator::current().is_some() {
         return;
     }
     RELEASED_AT.set(Some(Instant::now()));

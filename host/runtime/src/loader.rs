@@ -220,6 +220,7 @@ impl Runtime {
                 self.built_in.load(engines, ruleset, digest, BUILT_IN)
             }
         })?;
+        instar_env::memory::release_freed_now();
         machine::Code::new(engine, linkers, &compiled, self.budgets)
     }
 }
