@@ -27,6 +27,9 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const CYCLES: usize = 3;
 const CYCLE_S: f64 = 300.0;
 const CYCLE_CLIENTS: usize = 8;
+/// The seconds of the mix at `MIX_NODES` that are written before the steady phase: about 20,000 writes. The
+/// Raft log then reuses its segments, as in a cluster that has run for a while, instead of zeroing new ones.
+const WRAP_LOG_S: f64 = 7.5;
 /// The updates of a new pod: its binding to a node, and its status until it is ready. Each has an event.
 const ROLLOUT_UPDATES: usize = 3;
 
@@ -71,6 +74,13 @@ pub async fn run(
         flows.push(flow(&resource, kind.writes_per_s * nodes as f64 / MIX_NODES));
     }
     let loading = meter.cost(&cluster.pids())?;
+    if !cluster.is_host_busy {
+        let resources = Vec::from_iter(flows.iter().map(|flow| flow.resource.clone()));
+        write_mix(cluster, &resources, WRAP_LOG_S, 0).await?;
+        let api = cluster.connect().await?;
+        api.compact(api.revision().await?).await?;
+        tokio::time::sleep(config.flush_time).await;
+    }
     let may_skip = cluster.is_host_busy;
     let traffic =
         Traffic { flows, watches: &[true, false], probe_interval: Some(PROBE_INTERVAL), may_skip };
@@ -109,20 +119,7 @@ pub async fn cycles(cluster: &mut Cluster, config: &Config, nodes: usize) -> Res
             (writes, compacting, compaction_disk) = (0, Duration::ZERO, 0.0);
         }
         let (revision, bytes_before) = (api.revision().await?, put_bytes());
-        for (kind, resource) in KINDS.iter().zip(&resources) {
-            let count = (kind.writes_per_s * CYCLE_S * nodes as f64 / MIX_NODES) as usize;
-            writes += count as u64;
-            if kind.is_event {
-                resource.grow_to(resource.count() + count, &cluster.members()).await?;
-                continue;
-            }
-            let resource = resource.clone();
-            let update = async move |api: &Api, turn| {
-                resource.write(api, scattered(turn, resource.count()), now_ns()).await
-            };
-            let turns = cycle * count..(cycle + 1) * count;
-            closed_loop(&cluster.members(), CYCLE_CLIENTS, turns, update).await?;
-        }
+        writes += write_mix(cluster, &resources, CYCLE_S * nodes as f64 / MIX_NODES, cycle).await?;
         tokio::time::sleep(config.flush_time).await;
         let (disk, began) = (DiskMeter::start(cluster)?, Instant::now());
         api.compact(revision).await?;
@@ -139,6 +136,32 @@ pub async fn cycles(cluster: &mut Cluster, config: &Config, nodes: usize) -> Res
     sample.add_footprint(cluster)?;
     resources.iter().for_each(|resource| sample.failures.merge(resource.failures.take()));
     Ok(sample)
+}
+
+/// Writes what `MIX_NODES` nodes write in some seconds, as fast as the cluster takes it. Each cycle continues
+/// with the objects after those of the last. Returns the number of writes.
+async fn write_mix(
+    cluster: &Cluster,
+    resources: &[Rc<Resource>],
+    seconds: f64,
+    cycle: usize,
+) -> Result<u64> {
+    let mut writes = 0;
+    for (kind, resource) in KINDS.iter().zip(resources) {
+        let count = (kind.writes_per_s * seconds) as usize;
+        writes += count as u64;
+        if kind.is_event {
+            resource.grow_to(resource.count() + count, &cluster.members()).await?;
+            continue;
+        }
+        let resource = resource.clone();
+        let update = async move |api: &Api, turn| {
+            resource.write(api, scattered(turn, resource.count()), now_ns()).await
+        };
+        let turns = cycle * count..(cycle + 1) * count;
+        closed_loop(&cluster.members(), CYCLE_CLIENTS, turns, update).await?;
+    }
+    Ok(writes)
 }
 
 async fn load(

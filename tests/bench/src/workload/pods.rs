@@ -25,10 +25,11 @@ const LEAST_COMPACTIONS: u32 = 2;
 const UPDATES_PER_S_WHILE_LISTING: f64 = 100.0;
 /// Each measurement of lists reads this many times as many keys as there are pods in the end.
 const LISTS: usize = 2;
-/// `cold-store` has this many pods for each lease, and updates both at these rates.
+/// `cold-store` has this many pods for each lease, and updates both at these rates. Twice as much would
+/// saturate two slow cores.
 const PODS_PER_LEASE: usize = 30;
-const COLD_PODS_PER_S: f64 = 150.0;
-const COLD_LEASES_PER_S: f64 = 350.0;
+const COLD_PODS_PER_S: f64 = 75.0;
+const COLD_LEASES_PER_S: f64 = 175.0;
 const COLD_TIME: Duration = Duration::from_secs(20);
 
 pub async fn run(cluster: &mut Cluster, config: &Config, content: Content) -> Result<Sample> {
