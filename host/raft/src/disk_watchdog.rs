@@ -11,7 +11,7 @@ use instar_metrics::metrics;
 
 use super::disk_health::{StallDetector, TICK};
 use super::handle::RaftHandles;
-use super::status::{MemberStatus, ShortageTimer};
+use super::status::MemberStatus;
 
 /// How often a tight disk is measured. Writes may be waiting for the result.
 const TIGHT_INTERVAL: Duration = Duration::from_millis(50);
@@ -44,7 +44,7 @@ fn run<R: Send + 'static>(handles: &Weak<RaftHandles<R>>, status: &MemberStatus)
 }
 
 fn measure_space<R>(handles: &Weak<RaftHandles<R>>, status: &MemberStatus) {
-    let mut timer = ShortageTimer::new(Instant::now());
+    let mut ticked_at = Instant::now();
     let (mut was_failing, mut held_reserve) = (false, true);
     while handles.strong_count() > 0 && status.budget.is_running() {
         let error = status.budget.maintain().err();
@@ -59,7 +59,9 @@ fn measure_space<R>(handles: &Weak<RaftHandles<R>>, status: &MemberStatus) {
                  deletes too; give the member a volume of its own, or a ZFS dataset with a reservation"
             );
         }
-        if timer.tick(&status.room, Instant::now()) {
+        let elapsed = ticked_at.elapsed();
+        ticked_at += elapsed;
+        if status.room.tick(elapsed) {
             match status.room.shortage() {
                 Some(shortage) => tracing::warn!("{shortage}"),
                 None => tracing::info!("the disk has room again"),

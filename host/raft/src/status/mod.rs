@@ -23,7 +23,7 @@ pub use self::exit::{EvictionReason, ExitStatus};
 pub use self::indices::LogIndices;
 pub use self::leader::{LeaderStatus, Leadership};
 pub use self::members::MembershipStatus;
-pub use self::room::{Claim, FollowerRoom, NoRoom, ReportedRoom, ShortageTimer, WriteRoom};
+pub use self::room::{Claim, FollowerRoom, NoRoom, ReportedRoom, WriteRoom};
 pub use self::service::ServiceStatus;
 pub use self::serving::{ClientPolicy, LeaderReport, OutOfService, Serving};
 use super::awaited::Awaited;

@@ -10,11 +10,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::{Duration, Instant};
 
 use instar_storage::DiskBudget;
 use instar_storage::budget::{COPIES_PER_WRITE, DataFile, UNLIMITED_BYTES, Work};
+use parking_lot::Mutex;
 
 use super::leader::LeaderStatus;
 use super::members::MembershipStatus;
@@ -24,7 +25,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// One member's writes in flight may take the room divided by this, because other members admit writes too.
 /// Small writes may take twice as much, so that a queue of large writes does not hold them up.
 const IN_FLIGHT_DIVISOR: u64 = 4;
-const NEVER: u64 = u64::MAX;
 
 /// The room that a peer has reported. It is stored as the value that `DiskBudget::charged_bytes` will have
 /// when that room is used up, so it shrinks as this member applies writes.
@@ -92,13 +92,21 @@ pub struct WriteRoom {
     /// heartbeats.
     reported: ReportedRoom,
     in_flight_bytes: AtomicU64,
-    /// Whether the cluster, and this member, have had no room for `limits::DISK_ROOM_WAIT`.
-    is_full: AtomicBool,
-    is_own_full: AtomicBool,
-    /// The value of `DiskBudget::freed_bytes`, once there has been no room and no space was freed for
-    /// `limits::DISK_ROOM_WAIT`; otherwise `NEVER`. While the counter keeps this value, writes fail at once
-    /// instead of waiting.
-    settled_at: AtomicU64,
+    shortage: Mutex<Shortage>,
+}
+
+/// How long each lack has lasted, as of the last `WriteRoom::tick`.
+#[derive(Debug, Clone, Copy, Default)]
+struct Shortage {
+    without_room: Duration,
+    without_own_room: Duration,
+    /// The time for which `DiskBudget::freed_bytes` has had the value `freed_bytes`.
+    without_freeing: Duration,
+    freed_bytes: u64,
+}
+
+fn has_lasted(time: Duration) -> bool {
+    time >= limits::DISK_ROOM_WAIT
 }
 
 /// Room for a write, until it is applied or has failed.
@@ -120,16 +128,8 @@ impl WriteRoom {
         leader: Arc<LeaderStatus>,
         members: Arc<MembershipStatus>,
     ) -> Self {
-        Self {
-            budget,
-            leader,
-            members,
-            reported: ReportedRoom::default(),
-            in_flight_bytes: 0.into(),
-            is_full: false.into(),
-            is_own_full: false.into(),
-            settled_at: NEVER.into(),
-        }
+        let (reported, shortage) = (ReportedRoom::default(), Mutex::default());
+        Self { budget, leader, members, reported, in_flight_bytes: 0.into(), shortage }
     }
 
     pub fn set_reported(&self, bytes: Option<u64>) {
@@ -150,7 +150,14 @@ impl WriteRoom {
 
     /// Whether writes that grow the store are refused.
     pub fn is_full(&self) -> bool {
-        self.is_full.load(Relaxed) && self.bytes() == 0
+        self.bytes() == 0 && has_lasted(self.shortage.lock().without_room)
+    }
+
+    /// Whether no room has come and no space was freed for so long that waiting is pointless.
+    fn is_settled(&self) -> bool {
+        let shortage = *self.shortage.lock();
+        has_lasted(shortage.without_room.min(shortage.without_freeing))
+            && shortage.freed_bytes == self.budget.freed_bytes()
     }
 
     /// Claims room for a write of this size, if there is some now.
@@ -172,9 +179,7 @@ impl WriteRoom {
         let deadline = Instant::now() + limits::DISK_ROOM_WAIT;
         loop {
             match self.try_claim(bytes) {
-                Err(NoRoom::Full) if self.settled_at.load(Relaxed) == self.budget.freed_bytes() => {
-                    return Err(NoRoom::Full);
-                }
+                Err(NoRoom::Full) if self.is_settled() => return Err(NoRoom::Full),
                 Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
                 claimed => return claimed,
             }
@@ -185,7 +190,7 @@ impl WriteRoom {
     pub fn shortage(&self) -> Option<String> {
         const REFUSED: &str = "writes that add data are refused until space is freed, or keys are \
                                deleted and compacted";
-        let own = if self.is_own_full.load(Relaxed) {
+        let own = if has_lasted(self.shortage.lock().without_own_room) {
             self.budget.check(Work::AddData, self.budget.margin_bytes()).err()
         } else {
             None
@@ -202,38 +207,21 @@ impl WriteRoom {
             (None, false) => None,
         }
     }
-}
 
-/// Detects that there has been no room for `limits::DISK_ROOM_WAIT`, and records that in the `WriteRoom`.
-pub struct ShortageTimer {
-    had_room: Instant,
-    had_own_room: Instant,
-    /// `DiskBudget::freed_bytes`, and when it last changed.
-    freed: (u64, Instant),
-}
-
-impl ShortageTimer {
-    pub fn new(now: Instant) -> Self {
-        Self { had_room: now, had_own_room: now, freed: (0, now) }
-    }
-
-    /// Call it after each measurement. Returns whether a shortage has begun or ended.
-    pub fn tick(&mut self, room: &WriteRoom, now: Instant) -> bool {
-        if room.bytes() > 0 {
-            self.had_room = now;
-        }
-        if room.budget.room_bytes() > 0 {
-            self.had_own_room = now;
-        }
-        if room.budget.freed_bytes() != self.freed.0 {
-            self.freed = (room.budget.freed_bytes(), now);
-        }
-        let has_lasted = |since| now >= since + limits::DISK_ROOM_WAIT;
-        let is_settled = has_lasted(self.had_room) && has_lasted(self.freed.1);
-        room.settled_at.store(if is_settled { self.freed.0 } else { NEVER }, Relaxed);
-        let update = |flag: &AtomicBool, value| flag.swap(value, Relaxed) != value;
-        update(&room.is_full, has_lasted(self.had_room))
-            | update(&room.is_own_full, has_lasted(self.had_own_room))
+    /// Call it after each measurement, with the time since the last call. Returns whether a shortage has
+    /// begun or ended.
+    pub fn tick(&self, elapsed: Duration) -> bool {
+        let extended = |time, goes_on| if goes_on { time + elapsed } else { Duration::ZERO };
+        let (old, freed_bytes) = (*self.shortage.lock(), self.budget.freed_bytes());
+        let new = Shortage {
+            without_room: extended(old.without_room, self.bytes() == 0),
+            without_own_room: extended(old.without_own_room, self.budget.room_bytes() == 0),
+            without_freeing: extended(old.without_freeing, freed_bytes == old.freed_bytes),
+            freed_bytes,
+        };
+        *self.shortage.lock() = new;
+        has_lasted(old.without_room) != has_lasted(new.without_room)
+            || has_lasted(old.without_own_room) != has_lasted(new.without_own_room)
     }
 }
 
@@ -286,12 +274,10 @@ mod tests {
     #[tokio::test]
     async fn writes_wait_until_the_shortage_has_lasted() {
         let room = follower(0);
-        let now = Instant::now();
-        let mut timer = ShortageTimer::new(now);
         let attempt = || room.claim(1).now_or_never().map(Result::err);
-        assert!(!timer.tick(&room, now + limits::DISK_ROOM_WAIT / 2));
+        assert!(!room.tick(limits::DISK_ROOM_WAIT / 2));
         assert_eq!((attempt(), room.shortage()), (None, None));
-        assert!(timer.tick(&room, now + limits::DISK_ROOM_WAIT));
+        assert!(room.tick(limits::DISK_ROOM_WAIT / 2));
         assert_eq!(attempt(), Some(Some(NoRoom::Full)));
         assert!(room.shortage().unwrap().starts_with("the disks of other members"));
         room.set_reported(Some(1));
