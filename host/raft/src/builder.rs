@@ -209,7 +209,9 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         tunnel_ends: TunnelEnds,
     ) -> Result<Raft, StartError> {
         let Self { options, shared: Shared { status, peers, log, .. }, .. } = self;
-        let network = Network::new(peers.clone(), self.flushes.clone(), tunnel_ends);
+        let measured = log.clone();
+        let bytes_after = Arc::new(move |index| measured.bytes_after(index));
+        let network = Network::new(peers.clone(), self.flushes.clone(), bytes_after, tunnel_ends);
         let state_machine = StateMachine::new(apply, self.views.clone(), status.clone());
         let config = openraft_config(options)?;
         new_raft(peers.own_id(), config, network, log.clone(), state_machine).await

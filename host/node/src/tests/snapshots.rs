@@ -54,7 +54,8 @@ impl TestCluster {
             let id = to as u64 + 1;
             let member = node.status.members.latest().get_node(&id).expect("a member").clone();
             let (tunnel_ends, _) = tokio::sync::mpsc::channel(1);
-            let mut network = Network::new(node.raft.peers().clone(), Arc::default(), tunnel_ends);
+            let peers = node.raft.peers().clone();
+            let mut network = Network::new(peers, Arc::default(), Arc::new(|_| 0), tunnel_ends);
             let mut connection = network.new_snapshot_client(id, &member).await;
             let deadline = Instant::now() + TIMEOUT;
             // A snapshot is refused while the receiver is syncing its log, and openraft repeats it.

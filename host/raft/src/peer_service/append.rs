@@ -99,6 +99,7 @@ impl AppendService {
         let peers = self.peers.clone();
         let sync_scheduler = self.sync_scheduler.clone();
         let inflow = self.inflow.clone();
+        let log = self.log.clone();
         Box::pin(messages.map(move |message| {
             let message = message?;
             let from = identity_check.admit(message.identity.as_ref())?;
@@ -122,7 +123,7 @@ impl AppendService {
             let response = pb::AppendResponse {
                 log_busy: sync_scheduler.queued() > 0,
                 needs_tunnel: result.is_ok() && peers.follow(from),
-                room_bytes: Some(disk_space::room_bytes(peers.status())),
+                room_bytes: Some(disk_space::room_bytes(&log, peers.status())),
                 serving: serving.state.into(),
                 append_bytes: inflow.bytes(),
                 ..append_response(result)

@@ -34,9 +34,11 @@ struct Arrival {
 }
 
 /// The room that this member reports to the leader. It is 0 while the member rejects entries, whatever space
-/// is free, so that the leader does not count on this member for new writes.
-pub(super) fn room_bytes(status: &MemberStatus) -> u64 {
-    if has_stopped(status) { 0 } else { status.budget.room_bytes() }
+/// is free, so that the leader does not count on this member for new writes. Entries that are in the log but
+/// not applied will still take space in the state.
+pub(super) fn room_bytes(log: &LogStore, status: &MemberStatus) -> u64 {
+    let unapplied = log.bytes_after(status.indices.applied());
+    if has_stopped(status) { 0 } else { status.budget.room_bytes().saturating_sub(unapplied) }
 }
 
 fn has_stopped(status: &MemberStatus) -> bool {

@@ -10,6 +10,7 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use instar_config::logging;
 use instar_env::RarePath;
 use instar_metrics::{member_label, metrics};
+use instar_storage::budget::COPIES_PER_WRITE;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, stream_append_sequential};
@@ -37,10 +38,14 @@ use crate::transport::peer_state::{PeerState, SentSnapshot};
 use crate::transport::snapshot as snapshot_stream;
 use crate::types::{self, Member, TypeConfig, Vote};
 
+/// Returns the size of the log's entries after an index.
+pub type BytesAfter = Arc<dyn Fn(u64) -> u64 + Send + Sync>;
+
 /// Creates openraft's connections.
 pub struct Network {
     peers: Arc<Peers>,
     flushes: Arc<FlushCallbacks>,
+    bytes_after: BytesAfter,
     tunnel_ends: TunnelEnds,
 }
 
@@ -63,8 +68,13 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 }
 
 impl Network {
-    pub fn new(peers: Arc<Peers>, flushes: Arc<FlushCallbacks>, tunnel_ends: TunnelEnds) -> Self {
-        Self { peers, flushes, tunnel_ends }
+    pub fn new(
+        peers: Arc<Peers>,
+        flushes: Arc<FlushCallbacks>,
+        bytes_after: BytesAfter,
+        tunnel_ends: TunnelEnds,
+    ) -> Self {
+        Self { peers, flushes, bytes_after, tunnel_ends }
     }
 
     fn connection(&self, target: u64, node: &Member, purpose: Purpose) -> Connection {
@@ -77,6 +87,7 @@ impl Network {
             target,
             node: node.clone(),
             purpose,
+            bytes_after: self.bytes_after.clone(),
             tunnel_ends: self.tunnel_ends.clone(),
         }
     }
@@ -90,6 +101,7 @@ pub struct Connection {
     pub(super) target: u64,
     node: Member,
     purpose: Purpose,
+    bytes_after: BytesAfter,
     tunnel_ends: TunnelEnds,
 }
 
@@ -179,6 +191,11 @@ impl Connection {
 
     fn note_room(&self, room_bytes: Option<u64>, acknowledged: u64) {
         let status = self.peers.status();
+        // The follower must still store the entries that it lacks. Those that this member has not applied
+        // yet are subtracted when it applies them.
+        let unapplied = (self.bytes_after)(status.indices.applied());
+        let lacking = (self.bytes_after)(acknowledged).saturating_sub(unapplied);
+        let room_bytes = room_bytes.map(|it| it.saturating_sub(COPIES_PER_WRITE * lacking));
         self.state.room.set(room_bytes, &status.budget);
         self.state.set_needs_snapshot(acknowledged + 1 < status.indices.first());
         let (followers, quorum) = self.peers.follower_rooms();
