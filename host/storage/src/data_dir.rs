@@ -38,7 +38,7 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::HeaderError;
-use crate::file::{if_found, remove_if_exists, sync_directory};
+use crate::file::{STATE_FILE, if_found, remove_if_exists, sync_directory};
 use crate::log::{self, Log};
 use crate::private::{create_private, create_private_directory, tighten, tighten_all};
 use crate::state::database::{create_database, replace_from};
@@ -181,7 +181,7 @@ pub(crate) const SET_ASIDE: &str = "member.set-aside";
 const IN_DATA_DIR: [&str; 5] = [MEMBER, UNFINISHED, SET_ASIDE, "fixtures", "lost+found"];
 pub(crate) const IDENTITY: &str = "identity";
 pub(crate) const LOG: &str = log::FILE;
-pub(crate) const STATE: &str = "state.redb";
+pub(crate) const STATE: &str = STATE_FILE;
 const STATE_UNFINISHED: &str = "state.new";
 pub(crate) const STATE_DEFRAGMENTED: &str = "state.defragmented";
 /// The restored rows. The file is removed once the state has been built from it.
@@ -369,7 +369,7 @@ impl DataDir {
 
     /// A budget for the log and the state. Call it after `claim_log`.
     pub fn new_budget(&self, quota_bytes: Option<u64>) -> Result<DiskBudget, DataDirError> {
-        DiskBudget::open(self.member.join(STATE), &self.member.join(LOG), quota_bytes)
+        DiskBudget::open(&self.member, &self.member.join(LOG), quota_bytes)
             .map_err(|error| DataDirError::Io { path: self.member.clone(), error })
     }
 

@@ -16,6 +16,8 @@ use rustix::fs::{Advice, IFlags, OFlags, fstatfs, ioctl_getflags, ioctl_setflags
 use crate::StorageError;
 use crate::private::FILE_MODE;
 
+pub(crate) const STATE_FILE: &str = "state.redb";
+
 /// Opens or creates a file as a redb backend. Tests substitute a simulated disk.
 pub type FileOpener = Arc<dyn Fn(&Path) -> io::Result<Box<dyn StorageBackend>> + Send + Sync>;
 

@@ -3,7 +3,7 @@
 //! Some file systems, such as ramfs, report no size. Their space is `None`, which callers treat as unlimited.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -77,22 +77,6 @@ pub(super) fn file_bytes(path: &Path) -> io::Result<u64> {
 /// The space that a file's content occupies. Blocks beyond the file's length are file system metadata.
 fn content_bytes(file: &fs::Metadata) -> u64 {
     file.len().min(file.blocks() * BLOCK_BYTES)
-}
-
-/// Creates a file of this size whose content does not matter. Returns the space that it occupies.
-pub(super) fn create_filled(path: &Path, bytes: u64) -> io::Result<u64> {
-    let file = allocation(path)?;
-    match file.allocate(0..bytes) {
-        // Write random bytes, because the file system might compress zeros.
-        Err(error) if error.kind() == ErrorKind::Unsupported => {
-            let noise =
-                Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(bytes as usize));
-            let mut written = File::options().write(true).open(path)?;
-            written.write_all(&noise).and_then(|()| written.sync_data())?;
-        }
-        allocated => allocated?,
-    }
-    file.bytes()
 }
 
 /// The space that a file or a directory occupies, without following links. 0 if it is missing.

@@ -13,25 +13,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use instar_env::file::Allocation;
 use instar_env::thread;
+use parking_lot::Mutex;
 use redb::StorageBackend;
 
 use super::file_system::{self, PAGE_BYTES, is_full};
+use super::unused::{DataFile, Unused};
 use super::{DiskBudget, Work, signed};
 use crate::FileOpener;
+use crate::file::STATE_FILE;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The space that is released in addition to the size of a write, for file system metadata and the next
 /// writes.
 const EXTRA_BYTES: u64 = 64 << 10;
-
-/// The two files that a member cannot do without.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DataFile {
-    State,
-    Log,
-}
 
 /// What a file is for, which decides how much of the reserve it may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,25 +40,28 @@ pub enum Purpose {
     Optional,
 }
 
+impl Purpose {
+    /// The data file whose volume has files of this purpose.
+    fn file(self) -> DataFile {
+        if let Self::Essential(file) = self { file } else { DataFile::State }
+    }
+}
+
 impl DiskBudget {
     /// Makes the files of an opener use this budget.
     pub fn opener(&self, opener: &FileOpener, purpose: Purpose) -> FileOpener {
         let (budget, opener) = (self.clone(), opener.clone());
         Arc::new(move |path| {
             let file = opener(path)?;
-            let Some(account) = budget.account(DataFile::State) else { return Ok(file) };
-            let state_number = (path.file_name() == budget.0.state_path.file_name()).then(|| {
-                *account.volume.lock().free_pages() = None;
-                budget.0.state_files.fetch_add(1, Relaxed) + 1
-            });
-            let allocation = file_system::allocation(path)?;
-            Ok(Box::new(BudgetedFile {
-                file,
-                allocation,
-                budget: budget.clone(),
-                purpose,
-                state_number,
-            }))
+            let Some(volume) = budget.volume(purpose.file()) else { return Ok(file) };
+            let unused = Arc::new(Mutex::new(Unused::new(file_system::allocation(path)?)));
+            // A received snapshot is essential too, but becomes the state only once it is renamed.
+            if let Purpose::Essential(file) = purpose
+                && (file == DataFile::Log || path.ends_with(STATE_FILE))
+            {
+                volume.set_file(file, &unused);
+            }
+            Ok(Box::new(BudgetedFile { file, unused, budget: budget.clone(), purpose }))
         })
     }
 
@@ -76,25 +74,25 @@ impl DiskBudget {
         operation: &dyn Fn() -> io::Result<()>,
         released: &dyn Fn(u64),
     ) -> io::Result<()> {
-        // Only the log may use the last part of the reserve, because a member cannot restart without writing
+        // Only the log may use the last file of the reserve, because a member cannot restart without writing
         // its vote.
-        let (file, work, kept_bytes) = match purpose {
-            Purpose::Essential(DataFile::Log) => (DataFile::Log, None, 0),
-            Purpose::Essential(DataFile::State) => (DataFile::State, None, self.margin_bytes() / 8),
-            Purpose::Replacement => (DataFile::State, Some(Work::Recover), self.margin_bytes() / 4),
-            Purpose::Optional => (DataFile::State, Some(Work::AddData), u64::MAX),
+        let (work, kept_files) = match purpose {
+            Purpose::Essential(DataFile::Log) => (None, 0),
+            Purpose::Essential(DataFile::State) => (None, 1),
+            Purpose::Replacement => (Some(Work::Recover), 2),
+            Purpose::Optional => (Some(Work::AddData), u64::MAX),
         };
-        let Some(account) = self.account(file) else { return operation() };
+        let Some(volume) = self.volume(purpose.file()) else { return operation() };
         if let Some(work) = work {
             self.check_copy(work, bytes)?;
-            account.limit.fetch_sub(signed(bytes), Relaxed);
+            volume.limit.fetch_sub(signed(bytes), Relaxed);
         }
         loop {
             match operation() {
                 Err(error) if is_full(&error) => {
                     // Another program may just have filled the disk, and new writes must stop now.
                     self.measure();
-                    let freed = account.volume.lock().release(bytes + EXTRA_BYTES, kept_bytes)?;
+                    let freed = volume.release(bytes + EXTRA_BYTES, kept_files)?;
                     if freed == 0 {
                         return Err(error);
                     }
@@ -107,18 +105,16 @@ impl DiskBudget {
 
     #[cfg(test)]
     pub(crate) fn release_all(&self) -> bool {
-        self.0.accounts[0].volume.lock().release(u64::MAX, u64::MAX).unwrap() > 0
+        self.0.volumes[0].release(u64::MAX, u64::MAX).unwrap() > 0
     }
 }
 
 #[derive(Debug)]
 struct BudgetedFile {
     file: Box<dyn StorageBackend>,
-    allocation: Box<dyn Allocation>,
+    unused: Arc<Mutex<Unused>>,
     budget: DiskBudget,
     purpose: Purpose,
-    /// For a state file, its value of `Inner::state_files`.
-    state_number: Option<u64>,
 }
 
 impl BudgetedFile {
@@ -129,7 +125,7 @@ impl BudgetedFile {
         let take = |bytes: u64| {
             let end = (range.start + bytes).min(self.file.len().unwrap_or(0));
             if end > range.end {
-                drop(self.allocation.allocate(range.start..end));
+                drop(self.unused.lock().file.allocate(range.start..end));
             }
         };
         let attempt =
@@ -153,9 +149,8 @@ impl BudgetedFile {
     /// Whether a write waits for space. A write to a replaced state file must not, because that would keep
     /// the file from being closed, and closing it frees its space.
     fn may_wait(&self) -> bool {
-        let is_replaced =
-            self.state_number.is_some_and(|it| it < self.budget.0.state_files.load(Relaxed));
-        matches!(self.purpose, Purpose::Essential(_)) && self.budget.is_running() && !is_replaced
+        let is_essential = matches!(self.purpose, Purpose::Essential(_));
+        is_essential && self.budget.is_running() && !self.unused.lock().is_replaced
     }
 }
 
@@ -171,8 +166,8 @@ impl StorageBackend for BudgetedFile {
     /// A state file may be left longer than redb asks (`keeps_space`). When redb next opens the file, it
     /// treats the excess as free pages.
     fn set_len(&self, mut len: u64) -> io::Result<()> {
-        if self.state_number.is_some() && self.budget.keeps_space() {
-            len = len.max(self.allocation.bytes()? / PAGE_BYTES * PAGE_BYTES);
+        if self.purpose == Purpose::Essential(DataFile::State) && self.budget.keeps_space() {
+            len = len.max(self.unused.lock().file.bytes()? / PAGE_BYTES * PAGE_BYTES);
         }
         self.run(len..len, &|| self.file.set_len(len))
     }
@@ -183,11 +178,7 @@ impl StorageBackend for BudgetedFile {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let range = offset..offset + data.len() as u64;
-        if let (Some(_), Some(account)) = (self.state_number, self.budget.account(DataFile::State))
-            && let Some(free_pages) = account.volume.lock().free_pages()
-        {
-            free_pages.note_write(&range);
-        }
+        self.unused.lock().note_write(&range);
         self.run(range, &|| self.file.write(offset, data))
     }
 

@@ -27,26 +27,24 @@ mod volume;
 
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::{fs, io};
-
-use parking_lot::Mutex;
 
 pub use self::file_system::free_bytes;
 pub(crate) use self::file_system::occupied_bytes;
-pub use self::files::{DataFile, Purpose, ScratchFile};
+pub use self::files::{Purpose, ScratchFile};
 pub(crate) use self::pins::{Pin, Pins};
 pub(crate) use self::reserve::{RESERVE, delete_reserve};
-use self::space::Space;
-pub use self::space::{Level, Work};
+pub use self::space::{Level, UNLIMITED_BYTES, Work};
+use self::space::{Space, signed};
+pub use self::unused::DataFile;
+use self::unused::FileSpace;
 use self::volume::{Measured, Volume};
 use crate::{MustEnd, NoSpace, limits};
 
-/// The room of a volume that reports no size. It is small enough to be added up without overflow.
-pub const UNLIMITED_BYTES: u64 = 1 << 60;
 /// Each byte that a client writes is stored twice: in the log, and in the state.
 pub const COPIES_PER_WRITE: u64 = 2;
 
@@ -56,9 +54,8 @@ pub struct DiskBudget(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// The state's volume first, and the log's volume last. There is only one account if they share a volume.
-    accounts: Vec<Account>,
-    state_path: PathBuf,
+    /// The state's volume first, and the log's volume last. That may be the same one.
+    volumes: Vec<Volume>,
     /// `--quota-backend-bytes`, unless the quota is disabled.
     quota_bytes: Option<u64>,
     /// The bytes put into the state since the process started, and how many of them a checkpoint has
@@ -72,37 +69,8 @@ struct Inner {
     pins: Pins,
     is_running: AtomicBool,
     waiting_writes: AtomicU64,
-    /// How many times a state file was opened. Only the file that was opened last is the member's current
-    /// state.
-    state_files: AtomicU64,
     /// The size of all `ScratchFile`s.
     scratch_bytes: AtomicU64,
-}
-
-/// A volume, and the inputs from which its `Space` is computed.
-#[derive(Debug)]
-struct Account {
-    directory: PathBuf,
-    volume: Mutex<Volume>,
-    /// `None` if the size of the volume is unknown.
-    measured: Mutex<Option<Measured>>,
-    /// The value that `charged_bytes` will have when the volume's available space is used up.
-    limit: AtomicI64,
-    tombstone_bytes: AtomicU64,
-    margin_bytes: AtomicU64,
-}
-
-impl Account {
-    fn open(reserve: PathBuf, paths: [Option<PathBuf>; 2]) -> io::Result<Self> {
-        Ok(Self {
-            directory: reserve.parent().unwrap_or(&reserve).to_owned(),
-            volume: Volume::open(reserve, paths)?.into(),
-            measured: None.into(),
-            limit: signed(UNLIMITED_BYTES).into(),
-            tombstone_bytes: 0.into(),
-            margin_bytes: limits::DISK_MARGIN_BYTES.into(),
-        })
-    }
 }
 
 /// The measurements of the volume with the least room.
@@ -116,48 +84,34 @@ pub struct Figures {
 }
 
 impl DiskBudget {
-    /// The budget for a state file and a log, which may link to another volume.
-    pub(crate) fn open(
-        state_path: PathBuf,
-        log: &Path,
-        quota_bytes: Option<u64>,
-    ) -> io::Result<Self> {
-        let member = state_path.parent().unwrap_or(&state_path);
-        let (reserve, state) = (member.join(RESERVE), Some(state_path.clone()));
+    /// The budget for the directory of the state, and for a log, which may link to another volume.
+    pub(crate) fn open(member: &Path, log: &Path, quota_bytes: Option<u64>) -> io::Result<Self> {
+        let mut volumes = vec![Volume::open(&member.join(RESERVE))?];
         let log = fs::canonicalize(log)?;
         // On overlayfs, a file can have another device than its directory.
-        let accounts =
-            if fs::metadata(log.parent().unwrap_or(member))?.dev() == fs::metadata(member)?.dev() {
-                vec![Account::open(reserve, [state, Some(log)])?]
-            } else {
-                vec![
-                    Account::open(reserve, [state, None])?,
-                    Account::open(log.with_extension(RESERVE), [None, Some(log)])?,
-                ]
-            };
-        let budget =
-            Self(Arc::new(Inner { accounts, state_path, quota_bytes, ..Inner::default() }));
+        if fs::metadata(log.parent().unwrap_or(member))?.dev() != fs::metadata(member)?.dev() {
+            volumes.push(Volume::open(&log.with_extension(RESERVE))?);
+        }
+        let budget = Self(Arc::new(Inner { volumes, quota_bytes, ..Inner::default() }));
         budget.measure();
         Ok(budget)
     }
 
     /// Measures the volumes, and refills their reserves. A running member calls it regularly.
     pub fn maintain(&self) -> io::Result<()> {
-        let maintain = |account: &Account| match self.measure_one(account)? {
-            Some(measured) if !self.has_waiting_writes() => {
-                account.volume.lock().refill(&measured, account.tombstone_bytes.load(Relaxed))
-            }
+        let maintain = |volume| match self.measure_one(volume)? {
+            Some(measured) if !self.has_waiting_writes() => volume.refill(measured),
             _ => Ok(()),
         };
-        Vec::from_iter(self.0.accounts.iter().map(maintain)).into_iter().collect()
+        Vec::from_iter(self.0.volumes.iter().map(maintain)).into_iter().collect()
     }
 
     /// Measures the volumes. Returns `None` if no volume's size is known. Errors are left to `maintain` to
     /// report.
     pub fn measure(&self) -> Option<Figures> {
-        let figures = Vec::from_iter(self.0.accounts.iter().filter_map(|account| {
-            let free_bytes = self.measure_one(account).ok()??.free;
-            let space = self.space(account);
+        let figures = Vec::from_iter(self.0.volumes.iter().filter_map(|volume| {
+            let free_bytes = self.measure_one(volume).ok()??.free;
+            let space = self.space(volume);
             let reserve_bytes = space.reserve().cast_unsigned();
             Some(Figures { free_bytes, reserve_bytes, room_bytes: space.usable(Work::AddData) })
         }));
@@ -165,42 +119,35 @@ impl DiskBudget {
         Some(Figures { free_bytes, ..figures.into_iter().min_by_key(|it| it.room_bytes)? })
     }
 
-    fn measure_one(&self, account: &Account) -> io::Result<Option<Measured>> {
-        let mut volume = account.volume.lock();
-        let mut limit = self.charged_bytes();
-        if std::ptr::eq(account, &self.0.accounts[0]) {
-            limit -= signed(self.put_bytes().saturating_sub(self.0.stored_bytes.load(Relaxed)));
+    fn measure_one(&self, volume: &Volume) -> io::Result<Option<Measured>> {
+        let mut written = self.charged_bytes();
+        if std::ptr::eq(volume, &self.0.volumes[0]) {
+            written -= signed(self.put_bytes().saturating_sub(self.0.stored_bytes.load(Relaxed)));
         }
-        let result = volume.measure();
-        let measured = result.as_ref().ok().copied().flatten();
-        if let Some(it) = measured {
-            account.margin_bytes.store(it.margin, Relaxed);
-        }
-        account
-            .limit
-            .store(limit + signed(measured.map_or(UNLIMITED_BYTES, |it| it.available)), Relaxed);
-        *account.measured.lock() = measured;
-        result
+        volume.measure(written)
     }
 
-    fn space(&self, account: &Account) -> Space {
-        let [tombstones, margin] =
-            [&account.tombstone_bytes, &account.margin_bytes].map(|it| signed(it.load(Relaxed)));
-        let available = account.limit.load(Relaxed) - self.charged_bytes();
+    fn space(&self, volume: &Volume) -> Space {
+        let available = volume.limit.load(Relaxed) - self.charged_bytes();
         let available = if self.has_waiting_writes() { available.min(0) } else { available };
-        Space { available, tombstones, margin }
+        let tombstones = signed(volume.tombstone_bytes.load(Relaxed));
+        Space { available, tombstones, margin: signed(volume.margin) }
     }
 
-    fn account(&self, file: DataFile) -> Option<&Account> {
+    fn volume(&self, file: DataFile) -> Option<&Volume> {
         match file {
-            DataFile::State => self.0.accounts.first(),
-            DataFile::Log => self.0.accounts.last(),
+            DataFile::State => self.0.volumes.first(),
+            DataFile::Log => self.0.volumes.last(),
         }
     }
 
     /// All zero if the size of the file's volume is unknown.
     fn measured(&self, file: DataFile) -> Measured {
-        self.account(file).and_then(|it| *it.measured.lock()).unwrap_or_default()
+        self.volume(file).and_then(|it| *it.measured.lock()).unwrap_or_default()
+    }
+
+    fn file_space(&self, file: DataFile) -> FileSpace {
+        self.measured(file).files[file as usize]
     }
 
     /// An upper bound on the disk space taken by the writes since the process started. All members apply the
@@ -216,18 +163,17 @@ impl DiskBudget {
     }
 
     pub fn room_for(&self, file: DataFile) -> u64 {
-        let room = |account| self.space(account).usable(Work::AddData).max(0).cast_unsigned();
-        self.account(file).map_or(UNLIMITED_BYTES, room)
+        let room = |volume| self.space(volume).usable(Work::AddData).max(0).cast_unsigned();
+        self.volume(file).map_or(UNLIMITED_BYTES, room)
     }
 
     pub fn level(&self, file: DataFile) -> Level {
-        self.account(file).map_or(Level::Normal, |account| self.space(account).level())
+        self.volume(file).map_or(Level::Normal, |volume| self.space(volume).level())
     }
 
     /// See `limits::DISK_MARGIN_BYTES`.
     pub fn margin_bytes(&self) -> u64 {
-        let margins = self.0.accounts.iter().map(|it| it.margin_bytes.load(Relaxed));
-        margins.min().unwrap_or(limits::DISK_MARGIN_BYTES)
+        self.0.volumes.iter().map(|it| it.margin).min().unwrap_or(limits::DISK_MARGIN_BYTES)
     }
 
     /// Below this much room, the disk is *tight*: estimates are too coarse, so the disk is measured more
@@ -249,29 +195,29 @@ impl DiskBudget {
 
     /// False if the reserve's files occupy no space, as on ZFS, and so keep nothing from other programs.
     pub fn holds_reserve(&self) -> bool {
-        self.0.accounts.iter().all(|it| it.volume.lock().holds_reserve())
+        self.0.volumes.iter().all(Volume::holds_reserve)
     }
 
     /// Checks that `work` may take `bytes` on every volume.
     pub fn check(&self, work: Work, bytes: u64) -> Result<(), NoSpace> {
-        self.0.accounts.iter().try_for_each(|account| self.require(account, work, bytes))
+        self.0.volumes.iter().try_for_each(|volume| self.require(volume, work, bytes))
     }
 
     /// Like `check`, but only for the state's volume, which also holds snapshots and other copies of the
     /// state.
     pub fn check_copy(&self, work: Work, bytes: u64) -> Result<(), NoSpace> {
-        self.account(DataFile::State).map_or(Ok(()), |account| self.require(account, work, bytes))
+        self.volume(DataFile::State).map_or(Ok(()), |volume| self.require(volume, work, bytes))
     }
 
-    fn require(&self, account: &Account, work: Work, bytes: u64) -> Result<(), NoSpace> {
-        let missing = || signed(bytes) - self.space(account).usable(work);
+    fn require(&self, volume: &Volume, work: Work, bytes: u64) -> Result<(), NoSpace> {
+        let missing = || signed(bytes) - self.space(volume).usable(work);
         if missing() > 0 {
             // After an error, the volume counts as unlimited. `maintain` reports the error.
-            drop(self.measure_one(account));
+            drop(self.measure_one(volume));
         }
         let Ok(missing_bytes @ 1..) = u64::try_from(missing()) else { return Ok(()) };
         self.0.has_refused_work.store(true, Relaxed);
-        Err(NoSpace { directory: account.directory.clone(), missing_bytes })
+        Err(NoSpace { directory: volume.directory.clone(), missing_bytes })
     }
 
     /// Like `check_copy`, and also returns unused parts of the data files to the file system until `bytes`
@@ -279,9 +225,9 @@ impl DiskBudget {
     /// themselves.
     pub fn make_room(&self, bytes: u64) -> io::Result<()> {
         self.check_copy(Work::AddData, bytes)?;
-        let Some(account) = self.account(DataFile::State) else { return Ok(()) };
-        while free_bytes(&account.directory)?.is_some_and(|free| free < bytes)
-            && account.volume.lock().release(bytes, u64::MAX)? > 0
+        let Some(volume) = self.volume(DataFile::State) else { return Ok(()) };
+        while free_bytes(&volume.directory)?.is_some_and(|free| free < bytes)
+            && volume.release(bytes, u64::MAX)? > 0
         {}
         Ok(())
     }
@@ -293,7 +239,8 @@ impl DiskBudget {
         let bound =
             quota_bytes.saturating_mul(limits::DISK_QUOTAS).saturating_add(limits::DISK_BASE_BYTES);
         let reserve = limits::DISK_RESERVE_MARGINS * self.margin_bytes();
-        let used = self.measured(DataFile::State).occupied[0] + self.in_use_bytes(DataFile::Log);
+        let state = self.file_space(DataFile::State);
+        let used = state.in_use + state.unused + self.in_use_bytes(DataFile::Log);
         bound.saturating_sub(used + reserve).min(UNLIMITED_BYTES)
     }
 
@@ -307,8 +254,7 @@ impl DiskBudget {
         self.check_copy(Work::AddData, margin)?;
         // At the recommended volume size, views may still pin up to one quota: a state file that grew to this
         // size earlier has that many free pages.
-        let unused_log_bytes =
-            self.measured(DataFile::Log).occupied[1] - self.in_use_bytes(DataFile::Log);
+        let unused_log_bytes = self.file_space(DataFile::Log).unused;
         let is_at_bound =
             self.allowance_bytes() <= unused_log_bytes + limits::DISK_RESERVE_MARGINS * margin;
         if is_at_bound && self.0.quota_bytes < Some(pinned_bytes) {
@@ -341,9 +287,13 @@ impl DiskBudget {
         self.0.has_refused_work.load(Relaxed)
     }
 
+    pub(crate) fn forget_refused_work(&self) {
+        self.0.has_refused_work.store(false, Relaxed);
+    }
+
     /// The space of a file without the parts that are known to be unused. 0 in an unlimited budget.
     pub(crate) fn in_use_bytes(&self, file: DataFile) -> u64 {
-        self.measured(file).in_use[file as usize]
+        self.file_space(file).in_use
     }
 
     pub(crate) fn scratch_bytes(&self) -> u64 {
@@ -371,32 +321,18 @@ impl DiskBudget {
         self.0.freed_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Records `parts` as the free pages among the first `length` bytes of the state file. The caller must
-    /// ensure that no thread is writing to the file.
-    pub(crate) fn set_free_pages(&self, length: u64, mut parts: Vec<Range<u64>>) -> io::Result<()> {
-        let Some(account) = self.account(DataFile::State) else { return Ok(()) };
-        // The file may be longer than redb knows (`keeps_space`).
-        let end = fs::metadata(&self.0.state_path)?.len().max(length);
-        let step = self.margin_bytes() / 4;
-        parts
-            .extend((length..end).step_by(step as usize).map(|start| start..end.min(start + step)));
-        account.volume.lock().set_unused(DataFile::State, end, parts)?;
-        self.0.has_refused_work.store(false, Relaxed);
-        self.measure_one(account).map(drop)
-    }
-
     pub(crate) fn set_tombstone_bytes(&self, bytes: u64) {
-        if let Some(account) = self.account(DataFile::State) {
-            account.tombstone_bytes.store(bytes, Relaxed);
+        if let Some(volume) = self.volume(DataFile::State) {
+            volume.tombstone_bytes.store(bytes, Relaxed);
         }
     }
 
-    /// Records `parts` as the log's free segments, in which the budget may punch holes. The log must call
-    /// this again, without a segment, before it writes to that segment.
-    pub(crate) fn set_free_segments(&self, length: u64, parts: Vec<Range<u64>>) -> io::Result<()> {
-        let set =
-            |account: &Account| account.volume.lock().set_unused(DataFile::Log, length, parts);
-        self.account(DataFile::Log).map_or(Ok(()), set)
+    /// Records `parts` as those among the file's first `length` bytes in which the budget may punch holes. The
+    /// caller must ensure that no thread is writing to the file.
+    pub(crate) fn set_unused(&self, file: DataFile, length: u64, parts: Vec<Range<u64>>) {
+        if let Some(unused) = self.volume(file).and_then(|volume| volume.file(file)) {
+            unused.lock().set(length, parts);
+        }
     }
 }
 
@@ -409,8 +345,4 @@ pub fn check_shared(directory: &Path, bytes: u64) -> io::Result<()> {
         0 => Ok(()),
         missing_bytes => Err(NoSpace { directory: directory.to_owned(), missing_bytes }.into()),
     }
-}
-
-fn signed(bytes: u64) -> i64 {
-    bytes.min(UNLIMITED_BYTES).cast_signed()
 }

@@ -6,6 +6,13 @@
 
 use crate::limits;
 
+/// The room of a volume that reports no size. It is small enough to be added up without overflow.
+pub const UNLIMITED_BYTES: u64 = 1 << 60;
+
+pub(super) fn signed(bytes: u64) -> i64 {
+    bytes.min(UNLIMITED_BYTES).cast_signed()
+}
+
 /// What a member knows of one volume, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Space {

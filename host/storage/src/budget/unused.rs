@@ -2,7 +2,7 @@
 //! When a write finds no space, they are returned to the file system by punching holes.
 //!
 //! Invariant: a part is removed from the list before anything is written to it. Removing a part and punching
-//! a hole both happen under the volume's lock, so no hole is ever punched in data.
+//! a hole both happen under the list's lock, so no hole is ever punched in data.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -12,9 +12,23 @@ use instar_env::file::Allocation;
 
 use super::file_system::is_full;
 
+/// The two files that a member cannot do without.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DataFile {
+    State,
+    Log,
+}
+
+/// The bytes that a data file occupies: those that may hold data, and the others.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct FileSpace {
+    pub in_use: u64,
+    pub unused: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct Unused {
-    file: Box<dyn Allocation>,
+    pub file: Box<dyn Allocation>,
     /// The end of each part, by its start. Some are holes already.
     parts: BTreeMap<u64, u64>,
     /// The parts before this offset have not been released.
@@ -24,12 +38,21 @@ pub(super) struct Unused {
     in_use_bytes: u64,
     /// False on a file system that cannot punch holes, such as NFS before 4.2.
     pub can_release: bool,
+    /// Whether the member has since opened another file in place of this one.
+    pub is_replaced: bool,
 }
 
 impl Unused {
     pub fn new(file: Box<dyn Allocation>) -> Self {
-        let parts = BTreeMap::new();
-        Self { file, parts, released_from: 0, length: 0, in_use_bytes: u64::MAX, can_release: true }
+        Self {
+            file,
+            parts: BTreeMap::new(),
+            released_from: 0,
+            length: 0,
+            in_use_bytes: u64::MAX,
+            can_release: true,
+            is_replaced: false,
+        }
     }
 
     /// Replaces the list. Everything else in the file's first `length` bytes may hold data.
@@ -55,9 +78,10 @@ impl Unused {
         self.in_use_bytes = self.in_use_bytes.saturating_add(added_bytes);
     }
 
-    /// How many of the file's `occupied_bytes` hold no data.
-    pub fn bytes(&self, occupied_bytes: u64) -> u64 {
-        occupied_bytes.saturating_sub(self.in_use_bytes)
+    pub fn measure(&self) -> io::Result<FileSpace> {
+        let occupied = self.file.bytes()?;
+        let in_use = self.in_use_bytes.min(occupied);
+        Ok(FileSpace { in_use, unused: occupied - in_use })
     }
 
     /// Returns up to about `wanted_bytes` to the file system. The parts at the end of the file go first,

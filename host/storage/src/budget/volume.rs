@@ -5,32 +5,43 @@
 //! after a write has failed for lack of space. Until then the member keeps it, so that other programs cannot
 //! take it.
 
-use std::io;
-use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::{Arc, Weak};
+use std::{io, mem};
 
 use instar_env::{RarePath, tunable};
+use parking_lot::Mutex;
 
-use super::DataFile;
 use super::file_system;
 use super::reserve::{Refill, Reserve};
-use super::unused::Unused;
+use super::space::{UNLIMITED_BYTES, signed};
+use super::unused::{DataFile, FileSpace, Unused};
 use crate::limits;
 
 /// Two thresholds are the volume's size divided by this. With less free space than that, the reserve's files
 /// also cover the space for tombstones. If other programs use more than that, the volume counts as shared.
 const VOLUME_DIVISOR: u64 = 10;
-const RESERVE_FILES_PER_MARGIN: u64 = 8;
 
-/// Its `Account` keeps it under a lock, so that a measurement cannot count space twice while it is being
-/// released.
 #[derive(Debug)]
 pub(super) struct Volume {
-    /// The data files that are on this volume, by `DataFile`.
-    paths: [Option<PathBuf>; 2],
-    /// `None` until the file has reported its unused parts.
-    unused: [Option<Unused>; 2],
-    directory: PathBuf,
+    pub directory: PathBuf,
+    /// See `limits::DISK_MARGIN_BYTES`.
+    pub margin: u64,
+    pub tombstone_bytes: AtomicU64,
+    /// The value that `DiskBudget::charged_bytes` will have when the available space is used up.
+    pub limit: AtomicI64,
+    /// `None` if the size of the volume is unknown.
+    pub measured: Mutex<Option<Measured>>,
+    /// Under one lock, so that a measurement cannot count space twice while it is being released.
+    spare: Mutex<Spare>,
+}
+
+#[derive(Debug)]
+struct Spare {
+    /// The data files that are open on this volume, by `DataFile`.
+    files: [Weak<Mutex<Unused>>; 2],
     reserve: Reserve,
     /// The most free space that the file system was seen to keep for root.
     root_bytes: u64,
@@ -39,129 +50,113 @@ pub(super) struct Volume {
 /// One measurement of a volume, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Measured {
-    pub total: u64,
+    total: u64,
     /// What this process may allocate.
     pub free: u64,
-    /// See `Space::available`.
-    pub available: u64,
-    pub margin: u64,
-    /// The space of each `DataFile`, and the part of it that is not known to be unused.
-    pub occupied: [u64; 2],
-    pub in_use: [u64; 2],
+    /// By `DataFile`.
+    pub files: [FileSpace; 2],
     pub is_shared: bool,
 }
 
 impl Volume {
-    pub fn open(reserve: PathBuf, paths: [Option<PathBuf>; 2]) -> io::Result<Self> {
-        let directory = reserve.parent().unwrap_or(&reserve).to_owned();
+    pub fn open(reserve: &Path) -> io::Result<Self> {
+        let directory = reserve.parent().unwrap_or(reserve).to_owned();
+        let total = file_system::space(&directory)?.map_or(UNLIMITED_BYTES, |it| it.total_bytes);
+        let margin = (total / limits::DISK_MARGIN_DIVISOR).min(tunable!(limits::DISK_MARGIN_BYTES));
+        let reserve = Reserve::open(reserve.to_owned(), margin)?;
         Ok(Self {
-            paths,
-            unused: [None, None],
             directory,
-            reserve: Reserve::open(reserve)?,
-            root_bytes: 0,
+            margin,
+            tombstone_bytes: 0.into(),
+            limit: signed(UNLIMITED_BYTES).into(),
+            measured: None.into(),
+            spare: Spare { files: Default::default(), reserve, root_bytes: 0 }.into(),
         })
     }
 
     pub fn holds_reserve(&self) -> bool {
-        self.reserve.last_refill != Refill::HoldsNothing
+        self.spare.lock().reserve.last_refill != Refill::HoldsNothing
     }
 
-    /// See `Unused::set`.
-    pub fn set_unused(
-        &mut self,
-        file: DataFile,
-        length: u64,
-        parts: Vec<Range<u64>>,
-    ) -> io::Result<()> {
-        let Some(path) = &self.paths[file as usize] else { return Ok(()) };
-        match &mut self.unused[file as usize] {
-            Some(unused) => unused.set(length, parts),
-            none => none.insert(Unused::new(file_system::allocation(path)?)).set(length, parts),
-        }
-        Ok(())
+    pub fn file(&self, file: DataFile) -> Option<Arc<Mutex<Unused>>> {
+        self.spare.lock().files[file as usize].upgrade()
     }
 
-    /// The list of the state file's unused parts.
-    pub fn free_pages(&mut self) -> &mut Option<Unused> {
-        &mut self.unused[DataFile::State as usize]
+    pub fn set_file(&self, file: DataFile, unused: &Arc<Mutex<Unused>>) {
+        let old = mem::replace(&mut self.spare.lock().files[file as usize], Arc::downgrade(unused));
+        if let Some(old) = old.upgrade() {
+            old.lock().is_replaced = true;
+        }
     }
 
-    /// `None` if the file system reports no size.
-    pub fn measure(&mut self) -> io::Result<Option<Measured>> {
-        let (mut occupied, mut in_use, mut available) = ([0; 2], [0; 2], self.reserve.bytes());
-        for file in [DataFile::State, DataFile::Log] {
-            let (at, unused) = (file as usize, self.unused[file as usize].as_ref());
-            occupied[at] = self.paths[at].as_deref().map_or(Ok(0), file_system::file_bytes)?;
-            let unused_bytes = unused.map_or(0, |it| it.bytes(occupied[at]));
-            in_use[at] = occupied[at] - unused_bytes;
-            // New data ends up in the state. If the log is on the state's volume, its free segments therefore
-            // count as available only if the file system can take them back.
-            if file == DataFile::State
-                || self.paths[0].is_none()
-                || unused.is_some_and(|it| it.can_release)
-            {
-                available += unused_bytes;
-            }
-        }
-        let Some(space) = file_system::space(&self.directory)? else { return Ok(None) };
-        if self.reserve.last_refill != Refill::Refused {
-            available = available.saturating_add(space.free_bytes);
-        }
-        // If root has used the blocks that ext4 reserves for it, any space that is released refills those
-        // blocks first, and this process cannot use it.
-        self.root_bytes = if space.free_bytes > 0 {
-            space.root_bytes
-        } else {
-            self.root_bytes.max(space.root_bytes)
-        };
-        available = available.saturating_sub(self.root_bytes - space.root_bytes);
-        let own = occupied.iter().sum::<u64>() + self.reserve.bytes();
-        let others = space.total_bytes.saturating_sub(space.free_bytes + space.root_bytes + own);
-        Ok(Some(Measured {
-            total: space.total_bytes,
-            free: space.free_bytes,
-            available,
-            margin: (space.total_bytes / limits::DISK_MARGIN_DIVISOR)
-                .min(tunable!(limits::DISK_MARGIN_BYTES)),
-            occupied,
-            in_use,
-            is_shared: others > space.total_bytes / VOLUME_DIVISOR,
-        }))
+    /// Updates `measured` and `limit`. `written` is the part of `DiskBudget::charged_bytes` that is on the
+    /// volume already. After an error, the volume counts as unlimited.
+    pub fn measure(&self, written: i64) -> io::Result<Option<Measured>> {
+        let mut spare = self.spare.lock();
+        let result = spare.measure(&self.directory);
+        let found = result.as_ref().ok().copied().flatten();
+        let available = found.map_or(UNLIMITED_BYTES, |(_, available)| available);
+        self.limit.store(written + signed(available), Relaxed);
+        let measured = found.map(|(measured, _)| measured);
+        *self.measured.lock() = measured;
+        result.map(|_| measured)
     }
 
     /// Resizes the reserve's files, as far as the free space allows. One margin of the reserve is left as
     /// plain free space, for small files and file system metadata.
-    pub fn refill(&mut self, measured: &Measured, tombstone_bytes: u64) -> io::Result<()> {
-        let Measured { total, free, margin, .. } = *measured;
-        let mut wanted = (limits::DISK_RESERVE_MARGINS - 1) * margin;
-        let nearly_full = (total / VOLUME_DIVISOR).max(2 * (wanted + tombstone_bytes));
-        if free.saturating_add(self.reserve.bytes()) <= nearly_full {
-            wanted += tombstone_bytes;
-        }
-        let smallest_file =
-            (margin / RESERVE_FILES_PER_MARGIN).next_multiple_of(file_system::PAGE_BYTES);
-        if self.reserve.last_refill == Refill::Refused {
-            // Try to add a file, because only an attempt shows whether the file system allocates space again.
-            wanted = wanted.max(self.reserve.bytes() + smallest_file);
-        }
-        self.reserve.refill(
-            wanted,
-            free.saturating_sub(margin / 2),
-            smallest_file.max(file_system::PAGE_BYTES),
-        )
+    pub fn refill(&self, Measured { total, free, .. }: Measured) -> io::Result<()> {
+        let reserve = &mut self.spare.lock().reserve;
+        let fixed = (limits::DISK_RESERVE_MARGINS - 1) * self.margin;
+        let whole = fixed + self.tombstone_bytes.load(Relaxed);
+        let is_nearly_full =
+            free.saturating_add(reserve.bytes()) <= (total / VOLUME_DIVISOR).max(2 * whole);
+        let wanted = if is_nearly_full { whole } else { fixed };
+        reserve.refill(wanted, free.saturating_sub(self.margin / 2))
     }
 
     /// Returns some space to the file system: unused parts of the log or the state, or else one file of the
-    /// reserve, provided that the reserve is larger than `kept_bytes`. Returns the bytes released, or 0 if
-    /// there are none left.
-    pub fn release(&mut self, wanted_bytes: u64, kept_bytes: u64) -> io::Result<u64> {
-        for unused in self.unused.iter_mut().flatten() {
-            if let freed @ 1.. = unused.release(wanted_bytes)? {
+    /// reserve, provided that it has more than `kept_files`. Returns the bytes released, or 0 if there are
+    /// none left.
+    pub fn release(&self, wanted_bytes: u64, kept_files: u64) -> io::Result<u64> {
+        let mut spare = self.spare.lock();
+        for unused in spare.files.iter().filter_map(Weak::upgrade) {
+            if let freed @ 1.. = unused.lock().release(wanted_bytes)? {
                 RarePath::UnusedPagesReleased.reached();
                 return Ok(freed);
             }
         }
-        self.reserve.release(kept_bytes)
+        spare.reserve.release(kept_files)
+    }
+}
+
+impl Spare {
+    /// Also returns `Space::available`. `None` if the file system reports no size.
+    fn measure(&mut self, directory: &Path) -> io::Result<Option<(Measured, u64)>> {
+        let (mut files, mut available) = ([FileSpace::default(); 2], self.reserve.bytes());
+        let has_state = self.files[DataFile::State as usize].strong_count() > 0;
+        for file in [DataFile::State, DataFile::Log] {
+            let Some(unused) = self.files[file as usize].upgrade() else { continue };
+            let unused = unused.lock();
+            files[file as usize] = unused.measure()?;
+            // New data ends up in the state. If the log is on the state's volume, its free segments therefore
+            // count as available only if the file system can take them back.
+            if file == DataFile::State || !has_state || unused.can_release {
+                available += files[file as usize].unused;
+            }
+        }
+        let Some(space) = file_system::space(directory)? else { return Ok(None) };
+        let (total, free) = (space.total_bytes, space.free_bytes);
+        if self.reserve.last_refill != Refill::Refused {
+            available = available.saturating_add(free);
+        }
+        // If root has used the blocks that ext4 reserves for it, any space that is released refills those
+        // blocks first, and this process cannot use it.
+        self.root_bytes =
+            if free > 0 { space.root_bytes } else { self.root_bytes.max(space.root_bytes) };
+        available = available.saturating_sub(self.root_bytes - space.root_bytes);
+        let own = files.iter().map(|it| it.in_use + it.unused).sum::<u64>() + self.reserve.bytes();
+        let is_shared =
+            total.saturating_sub(free + space.root_bytes + own) > total / VOLUME_DIVISOR;
+        Ok(Some((Measured { total, free, files, is_shared }, available)))
     }
 }

@@ -168,7 +168,7 @@ impl Log {
             corrected_bits: recovered.corrected_bits,
             last_write_time: Duration::ZERO,
         };
-        log.report_unused()?;
+        log.report_unused();
         let state = log.state();
         Ok((log, state))
     }
@@ -295,11 +295,11 @@ impl Log {
             None => self.grow(frame_bytes)?,
         };
         self.segments.begin(extent);
-        self.report_unused()
+        Ok(())
     }
 
-    fn report_unused(&self) -> Result<(), StorageError> {
-        self.budget.set_free_segments(self.segments.end(), self.segments.unused()).map_err(failed)
+    fn report_unused(&self) {
+        self.budget.set_unused(DataFile::Log, self.segments.end(), self.segments.unused());
     }
 
     /// Appends a segment to the file. Its header is written only after its zeros are durable, so a
@@ -351,7 +351,7 @@ impl Log {
         drop(index);
         self.segments.release(Some(through));
         let end = self.segments.cut();
-        self.report_unused()?;
+        self.report_unused();
         end.map_or(Ok(()), |end| self.shared.file.set_len(end).map_err(failed))
     }
 }

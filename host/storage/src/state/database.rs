@@ -29,7 +29,7 @@ use crate::limits;
 use crate::tables::{TableId, TableSpec};
 use crate::{AppliedState, DiskBudget, FileOpener, StateFormat, StorageError};
 
-pub(crate) const FILE: &str = "state.redb";
+pub(crate) const FILE: &str = crate::file::STATE_FILE;
 pub(super) const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("instar");
 const APPLIED_STATE: &str = "mark";
 const UNSUPPORTED: &str = "its applied state has an unsupported version (if a later release has \

@@ -13,6 +13,7 @@
 //! - Searches take at most `1 / PAUSE_FACTOR` of the elapsed time.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
@@ -89,11 +90,16 @@ impl State {
         self.reopen(self.cache_bytes)?;
         self.unless_failed(|state| {
             let file = state.database.pages();
-            state
-                .budget
-                .set_free_pages(file.len().map_err(failed)?, free_pages(file)?)
-                .map_err(failed)
+            let (length, mut parts) = (file.len().map_err(failed)?, free_pages(file)?);
+            // The file may be longer than redb knows (`DiskBudget::keeps_space`).
+            let end = fs::metadata(&state.path).map_err(failed)?.len().max(length);
+            let step = state.budget.margin_bytes() / 4;
+            parts.extend((length..end).step_by(step as usize).map(|at| at..end.min(at + step)));
+            state.budget.set_unused(DataFile::State, end, parts);
+            Ok(())
         })?;
+        self.budget.forget_refused_work();
+        self.budget.measure();
         self.last_search = Some(Search {
             changed_bytes: self.changed_bytes(),
             pinned_bytes: self.budget.pins().pinned_bytes(),

@@ -1,25 +1,26 @@
 //! The budget knows the free space in real files, and releasing it loses nothing.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::sync::Arc;
+use std::{fs, io};
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use redb::StorageBackend;
 use tempfile::TempDir;
 
 use super::{ROWS, applied_state, rows_of, seed, specs};
-use crate::budget::{DataFile, occupied_bytes};
+use crate::budget::{DataFile, Purpose, occupied_bytes};
 use crate::data_dir::{LOG, STATE};
-use crate::{DiskBudget, Log, LogBatch, State, View, unsynced_files};
+use crate::{DiskBudget, FileOpener, Log, LogBatch, State, View, unsynced_files};
 
 const MIB: u64 = 1 << 20;
 
 type Rows = BTreeMap<u32, Vec<u8>>;
 
 fn budget_in(directory: &TempDir, quota_bytes: Option<u64>) -> DiskBudget {
-    DiskBudget::open(directory.path().join(STATE), &directory.path().join(LOG), quota_bytes)
-        .unwrap()
+    DiskBudget::open(directory.path(), &directory.path().join(LOG), quota_bytes).unwrap()
 }
 
 fn directory_with_budget() -> (TempDir, DiskBudget) {
@@ -171,12 +172,73 @@ fn reserve_is_made_of_whole_files_and_replaces_that_of_release_0_6() {
     assert_eq!(fs::read_dir(files).unwrap().count(), 24);
 }
 
+/// A file on a disk on which another program takes all space that is released.
+#[derive(Debug)]
+struct FullFile;
+
+impl StorageBackend for FullFile {
+    fn len(&self) -> io::Result<u64> {
+        Ok(0)
+    }
+
+    fn read(&self, _: u64, _: &mut [u8]) -> io::Result<()> {
+        Err(io::ErrorKind::UnexpectedEof.into())
+    }
+
+    fn set_len(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::StorageFull.into())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn write(&self, _: u64, _: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::StorageFull.into())
+    }
+}
+
+#[test]
+fn only_the_log_takes_the_last_of_the_reserve() {
+    let (directory, _) = directory_with_budget();
+    let (single, files) = (directory.path().join("reserve"), directory.path().join("reserve.d"));
+    fs::write(&single, vec![1; 12 << 20]).unwrap();
+    let budget = budget_in(&directory, None);
+    let full: FileOpener = Arc::new(|_| Ok(Box::new(FullFile)));
+    let left_after = |purpose, name| {
+        let file = budget.opener(&full, purpose)(&directory.path().join(name)).unwrap();
+        assert_eq!(file.write(0, &[1]).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        occupied_bytes(&single).unwrap() + occupied_bytes(&files).unwrap()
+    };
+    assert_eq!(left_after(Purpose::Optional, "copy"), 12 * MIB);
+    assert_eq!(left_after(Purpose::Replacement, "snapshot"), MIB);
+    assert_eq!(left_after(Purpose::Essential(DataFile::State), STATE), MIB / 2);
+    assert_eq!(left_after(Purpose::Essential(DataFile::Log), LOG), 0);
+}
+
+#[test]
+fn copy_for_a_dry_run_is_not_mistaken_for_the_state() {
+    let mut trial = Trial::new();
+    trial.append(100, 100_000);
+    trial.settled_bytes();
+    trial.delete_every(1);
+    let (in_use, _) = trial.settled_bytes();
+    assert!(in_use < MIB, "{in_use} bytes are in use");
+    let (budget, other) = (trial.state.budget(), tempfile::tempdir().unwrap());
+    let opener = budget.opener(&unsynced_files(), Purpose::Optional);
+    drop(State::open(other.path(), &opener, &specs()).unwrap());
+    budget.measure();
+    assert_eq!(budget.in_use_bytes(DataFile::State), in_use);
+}
+
 #[test]
 fn old_view_must_end_once_the_files_reach_the_bound_of_the_quota() {
     let (directory, _) = directory_with_budget();
     let budget = budget_in(&directory, Some(MIB));
     assert_eq!(budget.check_pinned(50 * MIB), Ok(()));
-    fs::write(directory.path().join(STATE), vec![1; 80 << 20]).unwrap();
+    let opener = budget.opener(&unsynced_files(), Purpose::Essential(DataFile::State));
+    let state = opener(&directory.path().join(STATE)).unwrap();
+    state.write(0, &vec![1; 80 << 20]).unwrap();
     budget.measure();
     assert_eq!(budget.check_pinned(50 * MIB), Err(crate::MustEnd::AtBound));
     assert_eq!(budget.check_pinned(MIB), Ok(()));
