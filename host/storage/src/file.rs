@@ -17,6 +17,8 @@ use crate::StorageError;
 use crate::private::FILE_MODE;
 
 pub(crate) const STATE_FILE: &str = "state.redb";
+/// The type of Btrfs in `statfs`.
+pub(crate) const BTRFS: u32 = 0x9123_683e;
 
 /// Opens or creates a file as a redb backend. Tests substitute a simulated disk.
 pub type FileOpener = Arc<dyn Fn(&Path) -> io::Result<Box<dyn StorageBackend>> + Send + Sync>;
@@ -39,7 +41,6 @@ pub fn files() -> FileOpener {
 /// Makes Btrfs overwrite a new file in place. Otherwise each write needs new space, also one to a free page.
 /// The log and the state have checksums of their own. Btrfs allows this only while a file is empty.
 fn avoid_copy_on_write(file: &File) -> io::Result<()> {
-    const BTRFS: u32 = 0x9123_683e;
     if file.metadata()?.len() == 0 && fstatfs(file)?.f_type as u32 == BTRFS {
         ioctl_setflags(file, ioctl_getflags(file)? | IFlags::NOCOW)?;
     }

@@ -12,7 +12,7 @@ use instar_env::file::{Allocation, Space};
 use instar_env::simulator;
 use rustix::fs::{FallocateFlags, fallocate, statfs, statvfs};
 
-use crate::file::{if_found, names_in};
+use crate::file::{BTRFS, if_found, names_in};
 use crate::private::FILE_MODE;
 
 /// The unit of `st_blocks`.
@@ -50,6 +50,11 @@ pub(super) fn space(path: &Path) -> io::Result<Option<Space>> {
     let [total_bytes, free_bytes, root_bytes] =
         [disk.f_blocks, free, for_root].map(|blocks| blocks.saturating_mul(disk.f_frsize));
     Ok(Some(Space { total_bytes, free_bytes, root_bytes }))
+}
+
+/// Whether punching a hole may lose its space. Btrfs frees an extent only once no part of it is in use.
+pub(super) fn loses_holes(path: &Path) -> io::Result<bool> {
+    Ok(simulator::current().is_none() && statfs(path)?.f_type as u32 == BTRFS)
 }
 
 pub(super) fn is_full(error: &io::Error) -> bool {

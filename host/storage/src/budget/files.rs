@@ -19,6 +19,7 @@ use redb::StorageBackend;
 
 use super::file_system::{self, PAGE_BYTES, is_full};
 use super::unused::{DataFile, Unused};
+use super::volume::WHOLE_RESERVE;
 use super::{DiskBudget, Work, signed};
 use crate::FileOpener;
 use crate::file::STATE_FILE;
@@ -52,7 +53,8 @@ impl DiskBudget {
     pub fn opener(&self, opener: &FileOpener, purpose: Purpose) -> FileOpener {
         let (budget, opener) = (self.clone(), opener.clone());
         Arc::new(move |path| {
-            let file = opener(path)?;
+            // Creating a file needs free blocks too, on XFS.
+            let file = budget.attempt(purpose, 0, &|| opener(path), &drop)?;
             let Some(volume) = budget.volume(purpose.file()) else { return Ok(file) };
             let unused = Arc::new(Mutex::new(Unused::new(file_system::allocation(path)?)));
             // A received snapshot is essential too, but becomes the state only once it is renamed.
@@ -67,20 +69,20 @@ impl DiskBudget {
 
     /// Runs an operation that may allocate `bytes`, until it succeeds or no space is left to release. Calls
     /// `released` with the size of each release.
-    fn attempt(
+    fn attempt<T>(
         &self,
         purpose: Purpose,
         bytes: u64,
-        operation: &dyn Fn() -> io::Result<()>,
+        operation: &dyn Fn() -> io::Result<T>,
         released: &dyn Fn(u64),
-    ) -> io::Result<()> {
+    ) -> io::Result<T> {
         // Only the log may use the last file of the reserve, because a member cannot restart without writing
         // its vote.
         let (work, kept_files) = match purpose {
             Purpose::Essential(DataFile::Log) => (None, 0),
             Purpose::Essential(DataFile::State) => (None, 1),
             Purpose::Replacement => (Some(Work::Recover), 2),
-            Purpose::Optional => (Some(Work::AddData), u64::MAX),
+            Purpose::Optional => (Some(Work::AddData), WHOLE_RESERVE),
         };
         let Some(volume) = self.volume(purpose.file()) else { return operation() };
         if let Some(work) = work {
@@ -105,7 +107,7 @@ impl DiskBudget {
 
     #[cfg(test)]
     pub(crate) fn release_all(&self) -> bool {
-        self.0.volumes[0].release(u64::MAX, u64::MAX).unwrap() > 0
+        self.0.volumes[0].release(u64::MAX, 0).unwrap() > 0
     }
 }
 

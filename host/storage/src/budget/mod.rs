@@ -42,7 +42,7 @@ pub use self::space::{Level, UNLIMITED_BYTES, Work};
 use self::space::{Space, signed};
 pub use self::unused::DataFile;
 use self::unused::FileSpace;
-use self::volume::{Measured, Volume};
+use self::volume::{Measured, Volume, WHOLE_RESERVE};
 use crate::{MustEnd, NoSpace, limits};
 
 /// Each byte that a client writes is stored twice: in the log, and in the state.
@@ -227,7 +227,7 @@ impl DiskBudget {
         self.check_copy(Work::AddData, bytes)?;
         let Some(volume) = self.volume(DataFile::State) else { return Ok(()) };
         while free_bytes(&volume.directory)?.is_some_and(|free| free < bytes)
-            && volume.release(bytes, u64::MAX)? > 0
+            && volume.release(bytes, WHOLE_RESERVE)? > 0
         {}
         Ok(())
     }

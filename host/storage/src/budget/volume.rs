@@ -23,6 +23,8 @@ use crate::limits;
 /// Two thresholds are the volume's size divided by this. With less free space than that, the reserve's files
 /// also cover the space for tombstones. If other programs use more than that, the volume counts as shared.
 const VOLUME_DIVISOR: u64 = 10;
+/// The number of the reserve's files that optional work must leave.
+pub(super) const WHOLE_RESERVE: u64 = u64::MAX;
 
 #[derive(Debug)]
 pub(super) struct Volume {
@@ -118,6 +120,10 @@ impl Volume {
     /// reserve, provided that it has more than `kept_files`. Returns the bytes released, or 0 if there are
     /// none left.
     pub fn release(&self, wanted_bytes: u64, kept_files: u64) -> io::Result<u64> {
+        // Work that can wait must not risk the free pages, which new writes could use in place.
+        if kept_files == WHOLE_RESERVE && file_system::loses_holes(&self.directory)? {
+            return Ok(0);
+        }
         let mut spare = self.spare.lock();
         for unused in spare.files.iter().filter_map(Weak::upgrade) {
             if let freed @ 1.. = unused.lock().release(wanted_bytes)? {
