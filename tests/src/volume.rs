@@ -71,6 +71,8 @@ impl Volume {
         run(Command::new(mkfs[0]).args(&mkfs[1..]).arg("-q").arg(image.path()))?;
         run(Command::new("mount").args(["-o", "loop"]).arg(image.path()).arg(at))?;
         let volume = Self { path: at.to_owned(), file_system };
+        // XFS creates no file once it is full.
+        File::create(at.join(FILLER))?;
         if let ballast_bytes @ 1.. = volume.free_bytes()?.saturating_sub(mib << 20) {
             fallocate(File::create(at.join(BALLAST))?, FallocateFlags::empty(), 0, ballast_bytes)?;
         }
@@ -95,6 +97,14 @@ impl Volume {
         Ok(())
     }
 
+    /// Keeps any further file from being created.
+    pub fn use_up_inodes(&self) -> Result<()> {
+        ensure!(self.file_system == FileSystem::Tmpfs, "only tmpfs can limit its inodes");
+        let disk = statvfs(&self.path)?;
+        let options = format!("remount,nr_inodes={}", disk.f_files - disk.f_ffree);
+        run(Command::new("mount").args(["-o", &options]).arg(&self.path))
+    }
+
     /// Goes on taking all space that becomes free, until the result is stopped.
     pub fn keep_filling(&self) -> Result<Filler> {
         let (stop, stopped) = mpsc::channel();
@@ -111,7 +121,12 @@ impl Volume {
 
     /// Returns what `fill` and `keep_filling` have taken.
     pub fn free(&self) -> Result<()> {
-        fs::remove_file(self.path.join(FILLER)).context("free the volume")
+        let filler = self.path.join(FILLER);
+        match self.file_system {
+            FileSystem::Tmpfs => fs::remove_file(filler),
+            _ => File::create(filler).map(drop),
+        }
+        .context("free the volume")
     }
 }
 

@@ -1,17 +1,28 @@
 //! The disk budget on real file systems, and beside etcd.
 
+use std::fs;
+
 use anyhow::{Result, ensure};
+use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
+use tests::client::prefix;
 use tests::cluster::{ClusterSpec, Program};
 use tests::condition::Condition;
+use tests::needs_instar;
 use tests::volume::{FileSystem, Volume};
+use tests::wait::{eventually, until};
 
-use super::{cannot_mount, is_refusal, put_batch, random};
+use super::way_out::delete_on_a_large_condition;
+use super::{
+    cannot_mount, delete_and_compact, is_refusal, put_batch, put_until_refused, random, start,
+};
 
 /// etcd preallocates 128 MB for its log.
 const VOLUME_MIB: u64 = 200;
 /// The reserve, with the key index of these batches, and what is in flight.
 const RESERVE_BYTES: u64 = 20 << 20;
+const RESERVE: &str = "member/reserve.d";
+const RESERVE_FILES: usize = 24;
 
 pub async fn on_ext4(ctx: TestContext) -> Result<Verdict> {
     on(ctx, FileSystem::Ext4).await
@@ -32,9 +43,112 @@ pub async fn on_btrfs(ctx: TestContext) -> Result<Verdict> {
 async fn on(ctx: TestContext, file_system: FileSystem) -> Result<Verdict> {
     Condition::SmallVolume(1, file_system).enter(&ctx.directory)?;
     match serves_what_etcd_serves(&ctx).await? {
-        Verdict::Passed => random::run(&ctx, None, [1, 3][(ctx.seed % 2) as usize]).await,
-        skipped => Ok(skipped),
+        Verdict::Passed => {}
+        skipped => return Ok(skipped),
     }
+    ensure!(matches!(writes_into_the_reserve(&ctx).await?, Verdict::Passed));
+    // Btrfs frees whole extents, so it hands the other program more than the member has released.
+    if file_system != FileSystem::Btrfs {
+        ensure!(matches!(keeps_freed_space(&ctx).await?, Verdict::Passed));
+    }
+    ensure!(matches!(defragments_into_free_pages(&ctx, file_system).await?, Verdict::Passed));
+    random::run(&ctx, None, [1, 3][(ctx.seed % 2) as usize]).await
+}
+
+pub async fn reserve_gives_space_to_the_log(ctx: TestContext) -> Result<Verdict> {
+    writes_into_the_reserve(&ctx).await
+}
+
+async fn writes_into_the_reserve(ctx: &TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let Some((cluster, volumes)) = start(ctx, &[96]).await? else { return cannot_mount() };
+    let (member, client) = (&cluster.members[0], cluster.client(0));
+    let files = || anyhow::Ok(fs::read_dir(member.data_directory.join(RESERVE))?.count());
+    until("the reserve is complete", async || Ok(files()? == RESERVE_FILES)).await?;
+    volumes[0].fill()?;
+    until("a request succeeds with space from the reserve", async || {
+        client.kv.clone().txn(delete_on_a_large_condition()).await?;
+        Ok(files()? < RESERVE_FILES)
+    })
+    .await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn freed_space_is_kept_from_another_program(ctx: TestContext) -> Result<Verdict> {
+    keeps_freed_space(&ctx).await
+}
+
+async fn keeps_freed_space(ctx: &TestContext) -> Result<Verdict> {
+    const BATCHES: u64 = 120;
+    needs_instar!(ctx);
+    let Some((cluster, volumes)) = start(ctx, &[128]).await? else { return cannot_mount() };
+    let (member, client) = (&cluster.members[0], cluster.client(0));
+    for number in 0..BATCHES {
+        put_batch(&client, number).await?;
+    }
+    volumes[0].fill()?;
+    let filler = volumes[0].keep_filling()?;
+    for _ in 0..2 {
+        client.delete_range(prefix("0/")).await?;
+        delete_and_compact(&client, "1/").await?;
+        // Not all fit, because the other program has the part of the reserve that no file holds.
+        for number in 0..BATCHES / 2 {
+            member.retry_until_ok(async || put_batch(&client, number).await).await?;
+        }
+    }
+    filler.stop()?;
+    Ok(Verdict::Passed)
+}
+
+/// The copy needs a new file, as a snapshot does, and the only space for it is in the state's free pages.
+async fn defragments_into_free_pages(
+    ctx: &TestContext,
+    file_system: FileSystem,
+) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let Some((cluster, volumes)) = start(ctx, &[64]).await? else { return cannot_mount() };
+    let (member, client) = (&cluster.members[0], cluster.client(0));
+    put_until_refused(&client).await?;
+    volumes[0].fill()?;
+    for digit in 1..8 {
+        client.delete_range(prefix(&format!("1/{digit}"))).await?;
+    }
+    delete_and_compact(&client, "0/").await?;
+    eventually("the member defragments", async || {
+        volumes[0].fill()?;
+        match client.maintenance.clone().defragment(pb::DefragmentRequest {}).await {
+            // There the member keeps its free pages instead.
+            Err(status)
+                if file_system == FileSystem::Btrfs
+                    && status.message().contains("No space left") =>
+            {
+                Ok(())
+            }
+            done => Ok(done.map(drop)?),
+        }
+    })
+    .await?;
+    for number in 0..30 {
+        member.retry_until_ok(async || put_batch(&client, number).await).await?;
+    }
+    Ok(Verdict::Passed)
+}
+
+pub async fn member_without_inodes_for_its_reserve_takes_writes(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let Some((mut cluster, volumes)) = start(&ctx, &[64]).await? else { return cannot_mount() };
+    let member = &mut cluster.members[0];
+    member.terminate().await?;
+    fs::remove_dir_all(member.data_directory.join(RESERVE))?;
+    volumes[0].use_up_inodes()?;
+    member.start().await?;
+    for number in 0..50 {
+        put_batch(&member.client(), number).await?;
+    }
+    member.wait_logged("cannot measure or reserve disk space").await?;
+    Ok(Verdict::Passed)
 }
 
 /// Each program in turn writes to a volume of the same size.

@@ -4,6 +4,7 @@ mod file_systems;
 mod random;
 mod way_out;
 
+use std::os::unix::fs::MetadataExt;
 use std::sync::LazyLock;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -13,14 +14,17 @@ use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::StdRng;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix, put_op};
-use tests::cluster::{Cluster, ClusterSpec};
+use tests::cluster::{Cluster, ClusterSpec, Shape};
 use tests::ctl::Ctl;
 use tests::needs_instar;
 use tests::volume::Volume;
 use tests::wait::until;
 use tonic::{Code, Status};
 
-pub use self::file_systems::{on_btrfs, on_ext4, on_ext4_as_a_user, on_xfs};
+pub use self::file_systems::{
+    freed_space_is_kept_from_another_program, member_without_inodes_for_its_reserve_takes_writes,
+    on_btrfs, on_ext4, on_ext4_as_a_user, on_xfs, reserve_gives_space_to_the_log,
+};
 pub use self::random::{random_one_member, random_three_members, small_follower_keeps_its_reserve};
 pub use self::way_out::{
     large_conditional_deletes_leave_the_way_out, member_with_little_room_sends_a_snapshot_slowly,
@@ -28,6 +32,7 @@ pub use self::way_out::{
 };
 use crate::metrics::metric;
 use crate::raw;
+use crate::upgrades::version::make_leader;
 
 pub const STOPPED_FOLLOWING: &str = "this member has stopped following its leader";
 const NEEDS_SPACE: &str = "MiB more free space";
@@ -186,6 +191,27 @@ pub async fn full_leader_does_not_stop_the_majority(ctx: TestContext) -> Result<
     Ok(Verdict::Passed)
 }
 
+/// The lagging follower has much free space, but only because it has not stored the writes yet.
+pub async fn leader_does_not_count_the_room_that_a_backlog_takes(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let Some((cluster, _volumes)) = start(&ctx, &[256, 64, 64]).await? else {
+        return cannot_mount();
+    };
+    make_leader(&cluster, 0).await?;
+    cluster.shape_link(0, 2, Shape::throttled(256 << 10))?;
+    let refused = put_until_refused(&cluster.client(0)).await;
+    ensure!(
+        !cluster.members[1].log().contains(STOPPED_FOLLOWING),
+        "the leader has admitted writes for which no follower has room"
+    );
+    refused?;
+    cluster.shape_all(Shape::default())?;
+    cluster.wait_equal().await?;
+    Ok(Verdict::Passed)
+}
+
 /// The follower lacks few entries, and the compaction keeps the tombstones of its own revision.
 pub async fn stopped_follower_returns_after_a_delete(ctx: TestContext) -> Result<Verdict> {
     stop_follower_and_delete(ctx, false).await
@@ -227,20 +253,23 @@ async fn stop_follower_and_delete(ctx: TestContext, moves_leader: bool) -> Resul
 pub async fn slow_backup_ends_before_the_disk_is_full(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     let Some((cluster, _volumes)) = start(&ctx, &[64]).await? else { return cannot_mount() };
-    overwrite_beside_a_backup(&cluster, 4, NEEDS_SPACE).await
+    overwrite_beside_a_backup(&cluster, 4, 64 - 12, NEEDS_SPACE).await
 }
 
 pub async fn slow_backup_ends_at_the_bound_of_the_quota(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     let spec = ClusterSpec::new(ctx.subject, 1, &ctx.directory);
     let cluster = spec.flag("quota-backend-bytes", 40 << 20).start().await?;
-    overwrite_beside_a_backup(&cluster, 16, "three times --quota-backend-bytes").await
+    overwrite_beside_a_backup(&cluster, 16, 3 * 40 + 100 - 12, "three times --quota-backend-bytes")
+        .await
 }
 
-/// Each round overwrites 16 MB, while a backup is not read. That backup must then fail with this reason.
+/// Each round overwrites 16 MB, while a backup is not read. That backup must then fail with this reason,
+/// before the log and the state exceed `most_mib`: the volume's size without the reserve's files.
 async fn overwrite_beside_a_backup(
     cluster: &Cluster,
     rounds: u32,
+    most_mib: u64,
     reason: &str,
 ) -> Result<Verdict> {
     let client = cluster.client(0);
@@ -249,6 +278,12 @@ async fn overwrite_beside_a_backup(
         for number in 0..80 {
             put_batch(&client, number).await?;
         }
+        let mut bytes = 0;
+        for name in ["log.wal", "state.redb"] {
+            let file = cluster.members[0].data_directory.join("member").join(name);
+            bytes += std::fs::metadata(file)?.blocks() * 512;
+        }
+        ensure!(bytes <= most_mib << 20, "the files occupy {bytes} bytes");
         if backup.is_none() {
             let mut stream = cluster.client(0).maintenance.snapshot(pb::SnapshotRequest {}).await?;
             stream.get_mut().message().await?;

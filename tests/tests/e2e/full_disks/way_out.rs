@@ -13,8 +13,14 @@ use super::{
     cannot_mount, delete_and_compact, is_refusal, put_batch, put_until_refused, start, value,
 };
 
-/// Sends deletes at once whose conditions name values of the largest size. Each may succeed or fail.
+/// Sends `delete_on_a_large_condition` many times at once. Each may succeed or fail.
 pub async fn delete_on_large_conditions(client: Client, count: u64) {
+    let request = delete_on_a_large_condition();
+    join_all((0..count).map(async |_| client.kv.clone().txn(request.clone()).await)).await;
+}
+
+/// A request of the largest size that adds no data.
+pub fn delete_on_a_large_condition() -> pb::TxnRequest {
     let compare = pb::Compare {
         target: pb::compare::CompareTarget::Value.into(),
         key: "absent".into(),
@@ -24,8 +30,7 @@ pub async fn delete_on_large_conditions(client: Client, count: u64) {
     let delete = pb::DeleteRangeRequest { key: "absent".into(), ..Default::default() };
     let success =
         vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(delete)) }];
-    let request = pb::TxnRequest { compare: vec![compare], success, failure: Vec::new() };
-    join_all((0..count).map(async |_| client.kv.clone().txn(request.clone()).await)).await;
+    pb::TxnRequest { compare: vec![compare], success, failure: Vec::new() }
 }
 
 pub async fn large_conditional_deletes_leave_the_way_out(ctx: TestContext) -> Result<Verdict> {
