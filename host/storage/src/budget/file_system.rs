@@ -3,7 +3,7 @@
 //! Some file systems, such as ramfs, report no size. Their space is `None`, which callers treat as unlimited.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -12,7 +12,7 @@ use instar_env::file::{Allocation, Space};
 use instar_env::simulator;
 use rustix::fs::{FallocateFlags, fallocate, statfs, statvfs};
 
-use crate::file::{if_found, names_in};
+use crate::file::{BTRFS, if_found, names_in};
 use crate::private::FILE_MODE;
 
 /// The unit of `st_blocks`.
@@ -52,6 +52,11 @@ pub(super) fn space(path: &Path) -> io::Result<Option<Space>> {
     Ok(Some(Space { total_bytes, free_bytes, root_bytes }))
 }
 
+/// Whether punching a hole may lose its space. Btrfs frees an extent only once no part of it is in use.
+pub(super) fn loses_holes(path: &Path) -> io::Result<bool> {
+    Ok(simulator::current().is_none() && statfs(path)?.f_type as u32 == BTRFS)
+}
+
 pub(super) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
@@ -77,22 +82,6 @@ pub(super) fn file_bytes(path: &Path) -> io::Result<u64> {
 /// The space that a file's content occupies. Blocks beyond the file's length are file system metadata.
 fn content_bytes(file: &fs::Metadata) -> u64 {
     file.len().min(file.blocks() * BLOCK_BYTES)
-}
-
-/// Creates a file of this size whose content does not matter. Returns the space that it occupies.
-pub(super) fn create_filled(path: &Path, bytes: u64) -> io::Result<u64> {
-    let file = allocation(path)?;
-    match file.allocate(0..bytes) {
-        // Write random bytes, because the file system might compress zeros.
-        Err(error) if error.kind() == ErrorKind::Unsupported => {
-            let noise =
-                Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(bytes as usize));
-            let mut written = File::options().write(true).open(path)?;
-            written.write_all(&noise).and_then(|()| written.sync_data())?;
-        }
-        allocated => allocated?,
-    }
-    file.bytes()
 }
 
 /// The space that a file or a directory occupies, without following links. 0 if it is missing.
