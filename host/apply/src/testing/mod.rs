@@ -15,7 +15,7 @@ use instar_raft::status::MemberStatus;
 use instar_raft::types::Entry;
 use instar_runtime::{BUILT_IN, Budgets, ComponentRegistry, Outcome, Rejection, Runtime};
 use instar_storage::testing::scratch;
-use instar_storage::{State, View, files, snapshot};
+use instar_storage::{FileOpener, State, View, files, snapshot};
 use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb::{InternalRaftRequest, RangeRequest, RangeResponse};
@@ -93,6 +93,7 @@ impl Observer for Responses {
 pub struct Replica {
     pub id: u64,
     pub directory: tempfile::TempDir,
+    files: FileOpener,
     pub machines: Arc<ComponentRegistry>,
     pub responses: Arc<Responses>,
     pub running: Option<Applier>,
@@ -102,9 +103,13 @@ pub struct Replica {
 
 impl Replica {
     pub fn new(id: u64, machines: Arc<ComponentRegistry>) -> Self {
+        Self::with_files(id, machines, files())
+    }
+
+    pub fn with_files(id: u64, machines: Arc<ComponentRegistry>, files: FileOpener) -> Self {
         let directory = scratch();
         let (responses, kept) = (Arc::default(), Arc::default());
-        let mut replica = Self { id, directory, machines, responses, running: None, kept };
+        let mut replica = Self { id, directory, files, machines, responses, running: None, kept };
         replica.start();
         replica.persist();
         replica
@@ -122,7 +127,7 @@ impl Replica {
         self.machines.retain(|_| false);
         let tables = instar_storage::host_table::with_host_tables(&built_in.description().tables);
         fs::create_dir_all(self.state()).expect("a directory");
-        let state = State::open(&self.state(), &files(), &tables).expect("the state opens");
+        let state = State::open(&self.state(), &self.files, &tables).expect("the state opens");
         let recovered = RecoveredState::new(state, self.machines.clone()).expect("it starts");
         let (view, slots) = (recovered.state.view(), &recovered.running.slots);
         let applied_state = view.applied_state();

@@ -102,8 +102,18 @@ impl Content {
     }
 }
 
+/// What was asked of a disk. On a real file, each operation is a system call.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Counts {
+    pub reads: u64,
+    pub read_bytes: u64,
+    pub written_bytes: u64,
+    pub syncs: u64,
+}
+
 #[derive(Default)]
 struct Inner {
+    counts: Counts,
     content: Content,
     faults: Faults,
     hook: Option<Hook>,
@@ -130,6 +140,11 @@ impl Disk {
     pub fn opener(&self) -> FileOpener {
         let disk = self.clone();
         Arc::new(move |_: &Path| Ok(Box::new(disk.clone()) as Box<dyn StorageBackend>))
+    }
+
+    /// The counts since the last call.
+    pub fn take_counts(&self) -> Counts {
+        std::mem::take(&mut self.0.lock().counts)
     }
 
     pub fn on_sync(&self, hook: Option<Hook>) {
@@ -189,7 +204,9 @@ impl StorageBackend for Disk {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let inner = self.0.lock();
+        let mut inner = self.0.lock();
+        inner.counts.reads += 1;
+        inner.counts.read_bytes += out.len() as u64;
         let start = usize::try_from(offset).map_err(io::Error::other)?;
         let end = start.checked_add(out.len()).ok_or(io::ErrorKind::InvalidInput)?;
         let bytes = inner.content.current.get(start..end).ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -212,6 +229,7 @@ impl StorageBackend for Disk {
 
     fn sync_data(&self) -> io::Result<()> {
         self.change(true, |inner| {
+            inner.counts.syncs += 1;
             if let Some(hook) = &mut inner.hook {
                 hook(&inner.content);
             }
@@ -223,6 +241,7 @@ impl StorageBackend for Disk {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.change(false, |inner| {
+            inner.counts.written_bytes += data.len() as u64;
             let (start, content) = (offset as usize, &mut inner.content);
             let end = start + data.len();
             if content.current.len() < end {
