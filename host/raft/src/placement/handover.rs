@@ -180,6 +180,16 @@ impl Handover {
         });
         let best = stable.map(|(id, _)| id).max_by_key(|id| priority(&membership, *id));
         let Some(best) = best else { return };
+        // Such a member looks healthy as a follower, but could not commit as the leader.
+        if probe::loses_large_packets(&peers, best, &served).await {
+            let member = format!("{best:x}");
+            tracing::warn!(
+                member,
+                "not transferring leadership to a member of higher priority, because its large packets \
+                 are lost; check the MTU with `instarctl doctor`"
+            );
+            return self.count_loss(best);
+        }
         // An operator may have chosen this member during the probes.
         if !self.may_hand_over() {
             return;

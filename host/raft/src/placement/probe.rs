@@ -1,6 +1,6 @@
-//! Measures a member's round-trip times to its peers, and reports whether it serves. For `doctor`, it also
-//! tests whether the links carry large packets (`transport::client::large_probe`), and reports the end of the
-//! log.
+//! Measures a member's round-trip times to its peers, and reports whether it serves. For `doctor` and before
+//! a handover, it also tests whether the links carry large packets (`transport::client::large_probe`), and
+//! reports the end of the log.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use instar_metrics::{member_label, metrics};
 use openraft::async_runtime::watch::WatchReceiver;
 use proto::instar::peer::{ProbeRequest, ProbeResponse};
+use proto::instar::v1::large_probe::Outcome;
 use proto::instar::v1::{RoundTrip, RoundTrips};
 use tokio::time::{timeout, timeout_at};
 
@@ -26,6 +27,15 @@ pub async fn of(peers: &Peers, id: u64) -> Option<ProbeResponse> {
         return Some(own(peers).await);
     }
     of_peer(peers, id, false).await
+}
+
+/// Whether a peer finds that a link from it to one of these members drops large packets.
+pub async fn loses_large_packets(peers: &Peers, id: u64, to: &[u64]) -> bool {
+    let measured = of_peer(peers, id, true).await.and_then(|response| response.round_trips);
+    measured.into_iter().flat_map(|it| it.large_probes).any(|probe| {
+        to.contains(&probe.member_id)
+            && matches!(probe.outcome(), Outcome::Lost | Outcome::HandshakeLost)
+    })
 }
 
 async fn of_peer(peers: &Peers, id: u64, with_large_probe: bool) -> Option<ProbeResponse> {

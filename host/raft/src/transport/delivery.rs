@@ -25,7 +25,17 @@ pub struct Sample {
     pub acknowledged: u64,
     /// `None` if the follower is busy, or runs a release that does not count.
     pub read_bytes: Option<u64>,
-    pub is_connected: bool,
+}
+
+/// The state of the last dial for a stream of entries.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Dial {
+    #[default]
+    Succeeded,
+    Failed,
+    /// The time of such a dial is no lack of progress, because a DNS lookup may take half a minute.
+    Running,
+    RunningAfterFailure,
 }
 
 #[derive(Debug, Default)]
@@ -37,9 +47,7 @@ pub struct Delivery {
     waited: Duration,
     /// The redials since the last acknowledgement.
     redials: u32,
-    /// Whether the last dial failed. A slow dial does not count as a lack of progress, because a DNS lookup
-    /// may take half a minute.
-    has_dial_failed: bool,
+    dial: Dial,
 }
 
 impl Delivery {
@@ -47,13 +55,24 @@ impl Delivery {
         self.sent = self.sent.max(index);
     }
 
-    pub fn note_dial(&mut self, has_failed: bool) {
-        self.has_dial_failed = has_failed;
+    pub fn begin_dial(&mut self) {
+        self.dial = match self.dial {
+            Dial::Succeeded | Dial::Running => Dial::Running,
+            Dial::Failed | Dial::RunningAfterFailure => Dial::RunningAfterFailure,
+        };
+    }
+
+    pub fn end_dial(&mut self, has_failed: bool) {
+        self.dial = if has_failed { Dial::Failed } else { Dial::Succeeded };
     }
 
     /// Starts again, when something other than the connection explains a lack of progress.
     pub fn reset(&mut self) {
-        *self = Self { sent: self.sent, ..Self::default() };
+        let dial = match self.dial {
+            Dial::Succeeded | Dial::Failed => Dial::Succeeded,
+            Dial::Running | Dial::RunningAfterFailure => Dial::Running,
+        };
+        *self = Self { sent: self.sent, dial, ..Self::default() };
     }
 
     /// Whether a new connection has not helped either.
@@ -70,7 +89,7 @@ impl Delivery {
         }
         if sample.read_bytes.is_none() || sample.read_bytes != last.read_bytes {
             self.waited = Duration::ZERO;
-        } else if sample.is_connected || self.has_dial_failed {
+        } else if self.dial != Dial::Running {
             // A longer gap between heartbeats means that this member was busy or suspended.
             self.waited += sample.sent_at.duration_since(last.sent_at).min(election_timeout / 2);
         }
@@ -101,7 +120,6 @@ mod tests {
                 round_trip: Duration::ZERO,
                 acknowledged: 1,
                 read_bytes: Some(0),
-                is_connected: true,
             };
             edit(*number, &mut sample);
             delivery.observe(sample, T)
@@ -130,11 +148,10 @@ mod tests {
 
     #[test]
     fn nothing_else_causes_a_redial() {
-        let harmless: [(&str, fn(u32, &mut Sample)); 6] = [
+        let harmless: [(&str, fn(u32, &mut Sample)); 5] = [
             ("idle", |_, it| it.acknowledged = 100),
             ("a slow link", |number, it| it.read_bytes = Some((number / 19).into())),
             ("a slow disk, or an earlier release", |_, it| it.read_bytes = None),
-            ("a slow lookup", |_, it| it.is_connected = false),
             ("a long queue", |number, it| {
                 (it.round_trip, it.read_bytes) = (T * 2, Some((number / 59).into()));
             }),
@@ -149,9 +166,13 @@ mod tests {
     }
 
     #[test]
-    fn failed_dial_counts_as_a_lack_of_progress() {
+    fn slow_dial_counts_as_a_lack_of_progress_only_after_a_failed_one() {
         let mut delivery = Delivery::default();
-        delivery.note_dial(true);
-        assert_eq!(redials(&mut delivery, |_, it| it.is_connected = false)[..2], [20, 60]);
+        delivery.begin_dial();
+        assert_eq!(redials(&mut delivery, |_, _| ()), [0; 0]);
+        let mut delivery = Delivery::default();
+        delivery.end_dial(true);
+        delivery.begin_dial();
+        assert_eq!(redials(&mut delivery, |_, _| ())[..2], [20, 60]);
     }
 }

@@ -120,8 +120,9 @@ impl Connection {
         };
         let mut requests = tonic::Request::new(stream::once(ready(first)).chain(requests));
         requests.metadata_mut().insert(CARRIES_ENTRIES, MetadataValue::from_static("1"));
+        self.state.delivery().begin_dial();
         let client = self.client(Purpose::Append).await;
-        self.state.delivery().note_dial(client.is_err());
+        self.state.delivery().end_dial(client.is_err());
         let mut client = client.inspect_err(|_| failures.inc())?;
         let responses = client.append(requests).await.map_err(PeerError::from);
         let responses = responses.inspect_err(|_| failures.inc())?.into_inner();

@@ -215,7 +215,6 @@ impl Connection {
             round_trip: sent_at.elapsed(),
             acknowledged,
             read_bytes: response.append_bytes,
-            is_connected: self.peers.link(self.target).channel(Purpose::Append).is_some(),
         };
         if self.state.delivery().observe(sample, self.peers.election_timeout()) {
             RarePath::EntriesRedialled.reached();
