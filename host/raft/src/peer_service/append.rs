@@ -74,7 +74,7 @@ impl AppendService {
         if request.metadata().contains_key(CARRIES_ENTRIES)
             && let Some(connection) = request.extensions().get::<ReadCounter>()
         {
-            self.inflow.add_connection(connection);
+            self.inflow.set_connection(connection);
         }
         let mut messages = request.into_inner();
         let Some(first) = messages.message().await? else { return Ok(Box::pin(stream::empty())) };

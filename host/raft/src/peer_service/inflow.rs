@@ -1,36 +1,36 @@
-//! Counts the bytes that arrive on connections for entries, so that the leader can tell a slow link
+//! Counts the bytes that arrive on the connection for entries, so that the leader can tell a slow link
 //! from a lost connection (`transport::delivery`).
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
 /// For each request of a stream that awaits its result: whether the leader wants only a rejection.
 pub(super) type Unanswered = Mutex<VecDeque<bool>>;
 
-/// Part of each connection from a peer. It counts nothing until the connection carries entries.
+/// The bytes read from one connection of a peer.
 #[derive(Debug, Clone, Default)]
-pub struct ReadCounter(Arc<OnceLock<Arc<AtomicU64>>>);
+pub struct ReadCounter(Arc<AtomicU64>);
 
 impl ReadCounter {
     pub(super) fn add(&self, bytes: usize) {
-        if let Some(total) = self.0.get() {
-            total.fetch_add(bytes as u64, Ordering::Relaxed);
-        }
+        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Inflow {
-    bytes: Arc<AtomicU64>,
+    /// Only the newest connection counts. The pings on that of an earlier leader would look like progress.
+    newest_connection: Mutex<ReadCounter>,
     newest_stream: Mutex<Weak<Unanswered>>,
 }
 
 impl Inflow {
-    pub fn add_connection(&self, connection: &ReadCounter) {
-        connection.0.get_or_init(|| self.bytes.clone());
+    /// Call it when a stream of entries opens.
+    pub fn set_connection(&self, connection: &ReadCounter) {
+        *self.newest_connection.lock() = connection.clone();
     }
 
     /// Returns the queue of a stream whose first message has arrived.
@@ -45,6 +45,6 @@ impl Inflow {
     pub fn bytes(&self) -> Option<u64> {
         let newest = self.newest_stream.lock().upgrade();
         let is_busy = newest.is_some_and(|unanswered| !unanswered.lock().is_empty());
-        (!is_busy).then(|| self.bytes.load(Ordering::Relaxed))
+        (!is_busy).then(|| self.newest_connection.lock().0.load(Ordering::Relaxed))
     }
 }
