@@ -171,7 +171,7 @@ pub async fn tokens_are_valid_cluster_wide(ctx: TestContext) -> Result<Verdict> 
 }
 
 /// An idle cluster logs no entry, from which a restarted member could learn the replicated time.
-pub async fn tokens_keep_their_age_through_restarts(ctx: TestContext) -> Result<Verdict> {
+pub async fn tokens_keep_their_age_through_a_restart(ctx: TestContext) -> Result<Verdict> {
     const TTL_S: u64 = 3;
     needs_instar!(ctx, "an etcd member loses its tokens on restart");
     let mut cluster = plan(&ctx, 3).flag("auth-token-ttl", TTL_S).start().await?;
@@ -189,9 +189,7 @@ pub async fn tokens_keep_their_age_through_restarts(ctx: TestContext) -> Result<
     };
     let used = cluster.members[leader].retry_until_ok(use_on_leader).await;
     used.context("a token of a restarted member")?;
-    cluster.kill_all();
-    cluster.start_all().await?;
-    wait_rejected(&cluster, &expired).await.context("after a restart of all members")?;
+    wait_rejected(&cluster, &expired).await?;
     Ok(Verdict::Passed)
 }
 

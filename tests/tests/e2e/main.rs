@@ -118,7 +118,7 @@ const CASES: &[Case] = &tests::cases![
     ctl::only_instarctl_adds_to_etcds_version_lines,
     authentication::cli_output_with_auth_matches_etcd,
     authentication::tokens_are_valid_cluster_wide: main,
-    authentication::tokens_keep_their_age_through_restarts,
+    authentication::tokens_keep_their_age_through_a_restart,
     authentication::users_survive_restarts_and_snapshots,
     authentication::secrets_are_never_written_to_disk,
     authentication::jwts_interoperate_with_etcd,

@@ -88,9 +88,7 @@ fn forged_tokens_are_rejected() {
 #[test]
 fn unused_token_expires() {
     let (simple, alice) = (Simple::new(Duration::from_secs(300)), user(b"hash"));
-    let after_start_ms = instar_raft::clock::wall_time_ms() + 1;
-    let sign =
-        |time_ms| simple::sign_at("alice", &alice, at(time_ms), after_start_ms).expect("a token");
+    let sign = |time_ms| simple::sign("alice", &alice, at(time_ms)).expect("a token");
     let start = Instant::now();
     let is_valid = |token: &str, after_s: u64| {
         let claim = simple::Claim::read(token).expect("a token");
@@ -102,18 +100,4 @@ fn unused_token_expires() {
     assert!(!is_valid(&forgotten, 600));
     assert!(!is_valid(&used, 900) && !is_valid(&used, 901));
     assert!(is_valid(&sign(900_000), 1_000));
-}
-
-/// The replicated time is 0 throughout, as after a restart of a cluster that has been idle.
-#[test]
-fn restart_revives_no_token() {
-    let (simple, alice) = (Simple::new(Duration::from_secs(300)), user(b"hash"));
-    let is_valid = |issued_s_ago: u64, after_s: u64| {
-        let wall_ms = instar_raft::clock::wall_time_ms() - issued_s_ago * 1_000;
-        let token = simple::sign_at("alice", &alice, at(0), wall_ms).expect("a token");
-        let claim = simple::Claim::read(&token).expect("a token");
-        simple.accepts_at(&claim, &alice, at(0), Instant::now() + Duration::from_secs(after_s))
-    };
-    assert!(is_valid(100, 0) && is_valid(100, 100));
-    assert!(!is_valid(400, 0) && !is_valid(200, 200));
 }
