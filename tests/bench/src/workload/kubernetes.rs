@@ -78,7 +78,8 @@ pub async fn run(
         let resources = Vec::from_iter(flows.iter().map(|flow| flow.resource.clone()));
         write_mix(cluster, &resources, WRAP_LOG_S, 0).await?;
         let api = cluster.connect().await?;
-        api.compact(api.revision().await?).await?;
+        // The steady phase may compact the current revision.
+        api.compact(api.revision().await? - 1).await?;
         tokio::time::sleep(config.flush_time).await;
     }
     let may_skip = cluster.is_host_busy;
