@@ -1,4 +1,4 @@
-//! Joins lines, and writes them to stdout.
+//! Formats and joins lines, and writes them to stdout.
 
 use std::io::Write as _;
 
@@ -23,6 +23,11 @@ pub fn write_out(bytes: &[u8]) -> Result<(), Failure> {
 /// lines.
 pub fn joined(lines: &[String]) -> String {
     lines.iter().map(|line| instar_config::logging::one_line(line)).collect::<Vec<_>>().join("\n")
+}
+
+/// A number with its noun, as in "1 key" and "2 keys".
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Writes a line to stdout.

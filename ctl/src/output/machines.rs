@@ -8,6 +8,7 @@ use proto::instar::v1::{
 };
 
 use super::json_object::{Object, array};
+use super::lines::counted;
 
 /// The component's state in the cluster.
 fn role(machines: &Machines, component: &Component) -> &'static str {
@@ -156,7 +157,10 @@ pub fn dry_run_text(dry_run: &DryRun) -> String {
     let reached = match puts + transactions + deletes {
         0 => "no recent write reached the new code, so its rules were not checked".to_owned(),
         _ => format!(
-            "{puts} puts, {transactions} transactions and {deletes} deletes reached the new code"
+            "{}, {} and {} reached the new code",
+            counted(*puts, "put"),
+            counted(*transactions, "transaction"),
+            counted(*deletes, "delete")
         ),
     };
     match dry_run.status() {
@@ -171,7 +175,7 @@ pub fn dry_run_text(dry_run: &DryRun) -> String {
 
 pub(super) fn migration_cost(dry_run: &Rehearsal) -> String {
     let [took, longest] = [dry_run.took_us, dry_run.longest_us].map(|us| us as f64 / 1e3);
-    format!("{took:.1} ms, {} steps, longest {longest:.1} ms", dry_run.steps)
+    format!("{took:.1} ms, {}, longest {longest:.1} ms", counted(dry_run.steps, "step"))
 }
 
 pub fn json(machines: &Machines) -> String {
@@ -286,7 +290,7 @@ pub fn migrating(machines: &Machines, migration: &Migration) -> String {
     let at = at.trim_end_matches('\0').escape_debug();
     match steps {
         0 => format!("migrating from schema {from} to {to}: no step yet"),
-        _ => format!("migrating from schema {from} to {to}: {steps} steps, at {at}"),
+        _ => format!("migrating from schema {from} to {to}: {}, at {at}", counted(steps, "step")),
     }
 }
 

@@ -19,7 +19,7 @@ mod table;
 pub use deploy_plan::text as deploy_plan;
 pub use format::Format;
 pub use json_object::{Object, array, string};
-pub use lines::{CLEAR_SCREEN, joined, line, write_out};
+pub use lines::{CLEAR_SCREEN, counted, joined, line, write_out};
 pub use machines::{digest_name, dry_run_text, migrating, own_rules};
 pub use modules::{module_label, policy_name, result_json};
 pub use reply::{FileHash, Health, Reply, SnapshotStatus};

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::destination::Destination;
 use super::format;
-use super::report::{is_json, keys};
+use super::report::is_json;
 use super::retry::retried;
 use crate::client::Client;
 use crate::command_line::Invocation;
@@ -19,7 +19,7 @@ use crate::commands::support::past_events::prefix_span;
 use crate::commands::support::progress::{connect_for_long_request, with_progress};
 use crate::commands::support::reads::{Pager, span_after};
 use crate::failure::{self, Cause, Failure};
-use crate::output::line;
+use crate::output::{counted, line};
 
 /// Lines are written once they have this size.
 const WRITE_BYTES: usize = 64 << 10;
@@ -59,7 +59,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         let Counts { exported, remaining, .. } = counts.get();
         Ok(match exported + remaining {
             0 => "waiting for the first keys".to_owned(),
-            all => format!("exported {exported} of {}", keys(all)),
+            all => format!("exported {exported} of {}", counted(all, "key")),
         })
     };
     let copying = with_progress(&output, copying, status);
@@ -72,7 +72,10 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let summary = if is_json {
         json!({ "revision": revision, "keys": exported, "leased": leased }).to_string()
     } else {
-        format!("Exported {} at revision {revision}; {leased} with a lease.", keys(exported))
+        format!(
+            "Exported {} at revision {revision}; {leased} with a lease.",
+            counted(exported, "key")
+        )
     };
     if exported == 0 && name == "-" && !is_json {
         let prefix = printable(&prefix);

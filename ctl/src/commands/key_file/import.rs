@@ -8,7 +8,7 @@
 use std::cell::Cell;
 
 use super::input::{self, Entry, Renaming};
-use super::report::{Action, Report, keys};
+use super::report::{Action, Report};
 use super::requests::{self, Found, Guard, in_batches};
 use crate::client::Client;
 use crate::command_line::Invocation;
@@ -18,7 +18,7 @@ use crate::commands::support::interrupts::Interrupts;
 use crate::commands::support::progress::with_progress;
 use crate::commands::support::spool::{Batches, Spool};
 use crate::failure::{self, Cause, Failure};
-use crate::output::Output;
+use crate::output::{Output, counted};
 use crate::settings::Settings;
 
 /// What to do about a key that exists with another value.
@@ -106,7 +106,9 @@ impl Import {
             written.map_err(|failure| {
                 let done = match self.report.written() {
                     0 => "no write was confirmed".to_owned(),
-                    written => format!("at least {written} of {} are written", keys(count)),
+                    written => {
+                        format!("at least {written} of {} are written", counted(count, "key"))
+                    }
                 };
                 explain(failure, &format!("{done}; run the command again to continue"))
             })?;
@@ -128,7 +130,8 @@ impl Import {
         if kept == 0 || self.existing == Existing::Keep {
             return Ok(());
         }
-        let message = format!("the cluster has another value for {}: {consequence}", keys(kept));
+        let message =
+            format!("the cluster has another value for {}: {consequence}", counted(kept, "key"));
         Err(Failure::error(message).with_hint(
             "pass --overwrite to use the file's values, or --keep-existing to keep the cluster's",
         ))
@@ -175,7 +178,7 @@ impl Import {
             // A write counts once it is done.
             if is_write && !self.is_dry_run { Ok(()) } else { self.report.add(entry, action) }
         });
-        let status = async || Ok(format!("checked {} of {}", checked.get(), keys(count)));
+        let status = async || Ok(format!("checked {} of {}", checked.get(), counted(count, "key")));
         with_progress(&self.output, planning, status).await?;
         if let Some(largest) = &plan.largest {
             requests::check_size(&self.client, largest, self.guard()).await?;
@@ -194,8 +197,9 @@ impl Import {
             };
             self.report.add(entry, action)
         });
-        let status =
-            async || Ok(format!("wrote {} of {}", self.report.written(), keys(plan.count)));
+        let status = async || {
+            Ok(format!("wrote {} of {}", self.report.written(), counted(plan.count, "key")))
+        };
         with_progress(&self.output, writing, status).await
     }
 }

@@ -7,14 +7,10 @@ use serde_json::json;
 
 use super::input::Entry;
 use crate::failure::Failure;
-use crate::output::{Format, Output, line};
+use crate::output::{Format, Output, counted, line};
 
 /// The keys that are listed for each reason not to write them. A dry run lists all.
 const LISTED_KEYS: u64 = 20;
-
-pub fn keys(count: u64) -> String {
-    format!("{count} key{}", if count == 1 { "" } else { "s" })
-}
 
 /// Fails unless the format is `simple` or `json`.
 pub fn is_json(output: &Output) -> Result<bool, Failure> {
@@ -86,7 +82,7 @@ impl Report {
         line(format!(
             "{verb} {}: {created} created, {overwritten} overwritten; {unchanged} unchanged, {kept} \
              kept, {leased} skipped.",
-            keys(self.written())
+            counted(self.written(), "key")
         ))
     }
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::change::Change;
 use super::derived::Derived;
 use crate::failure::Failure;
-use crate::output::line;
+use crate::output::{counted, line};
 
 /// The changes of each kind that are listed, except in a dry run. Skipped keys are all listed.
 const LISTED_CHANGES: u64 = 20;
@@ -50,10 +50,6 @@ pub struct Report {
 fn bar(length: u64, template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("the template is valid");
     ProgressBar::new(length).with_style(style).with_finish(ProgressFinish::AndClear)
-}
-
-fn keys(count: u64) -> String {
-    format!("{count} key{}", if count == 1 { "" } else { "s" })
 }
 
 impl Report {
@@ -134,7 +130,7 @@ impl Report {
                 Some(key) => format!(
                     "derives {} from these changes, such as {}; the undo leaves those keys to the \
                      module",
-                    keys(reaction.keys.len() as u64),
+                    counted(reaction.keys.len() as u64, "key"),
                     printable(key)
                 ),
                 None => "is granted some of these keys, and may reject the writes".to_owned(),
@@ -190,7 +186,7 @@ impl Report {
         }
         line(format!(
             "Plan: restore {}, revert {revert}, delete {delete}; {others}.",
-            keys(restore)
+            counted(restore, "key")
         ))?;
         self.explain_modules()?;
         if transactions > 1 {
@@ -227,7 +223,7 @@ impl Report {
         } else {
             "to revert later changes too, use --to-rev with --only-key or --prefix"
         };
-        Err(Failure::error(format!("nothing was undone: {} skipped", keys(skipped)))
+        Err(Failure::error(format!("nothing was undone: {} skipped", counted(skipped, "key")))
             .with_hint(hint))
     }
 
@@ -235,7 +231,7 @@ impl Report {
         self.bar.finish_and_clear();
         let Counts { written, skipped, .. } = self.counts;
         result.map_err(|failure| {
-            let done = keys(written);
+            let done = counted(written, "key");
             let all = self.changes();
             let advice = if failure.hint.is_empty() { "fix the cause" } else { &failure.hint };
             let hint = format!("{done} of {all} written; {advice}, then {AGAIN}");
@@ -244,7 +240,7 @@ impl Report {
         line(if self.is_json {
             json!({ "written": written, "skipped": skipped }).to_string()
         } else {
-            format!("Done: {} written, {skipped} skipped.", keys(written))
+            format!("Done: {} written, {skipped} skipped.", counted(written, "key"))
         })
     }
 }
