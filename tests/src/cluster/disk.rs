@@ -1,6 +1,6 @@
-//! Disk faults for a member: slow or hung fsync, and bit flips.
+//! Disk faults for a member: slow or hung fsync, files that get no space, and bit flips.
 //!
-//! Neither needs root or a hook in the server. fsync is delayed by a preloaded library
+//! None needs root or a hook in the server. fsync is delayed by a preloaded library
 //! (`preload.c`). This has no effect on etcd, which makes its system calls without libc.
 
 use std::fs::{self, File};
@@ -95,6 +95,15 @@ impl Member {
         let replaced =
             symlink(delay_ms.to_string(), &new).and_then(|()| fs::rename(&new, &control));
         replaced.with_context(|| format!("replace {}", control.display()))
+    }
+
+    /// From the member's next start, `fallocate` gives its files no space, as on ZFS. Requires
+    /// `ClusterSpec::with_disks`.
+    pub fn keep_files_sparse(&mut self) -> Result<()> {
+        ensure!(self.has_disk_faults, "keep_files_sparse requires a cluster created `with_disks`");
+        require_dynamic_server()?;
+        self.variables.push(("HOST_SPARSE_FILES".to_owned(), "1".to_owned()));
+        Ok(())
     }
 
     fn fsync_control(&self) -> PathBuf {

@@ -5,6 +5,7 @@
  *                     call polls it, so that a test can end a hang.
  * HOST_DIRECTORY      Gets a file `loaded`. Its file `memory.max` replaces the cgroup's.
  * HOST_CPUS           The number of CPUs.
+ * HOST_SPARSE_FILES   fallocate succeeds, but gives the file no space, as on ZFS.
  * HOST_OPEN_FILES, HOST_ADDRESS_BYTES  Hard limits.
  * HOST_LOOKUP_MS      How long a lookup of a name under DOMAIN takes.
  * HOST_STALE_MS       Such a name resolves to 127.0.0.2 instead of 127.0.0.1 for this long after the
@@ -15,12 +16,16 @@
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <linux/filter.h>
+#include <linux/seccomp.h>
 #include <netdb.h>
 #include <sched.h>
 #include <stdarg.h>
+#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
@@ -85,11 +90,27 @@ static void limit(int resource, const char *variable) {
     }
 }
 
+/* This needs a filter in the kernel, because the server calls fallocate without libc. */
+static void ignore_fallocate(void) {
+    struct sock_filter rules[] = {
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_fallocate, 0, 1),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | 0),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+    };
+    struct sock_fprog filter = {sizeof rules / sizeof *rules, rules};
+    if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) || prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &filter)) {
+        perror("HOST_SPARSE_FILES");
+        _exit(1);
+    }
+}
+
 __attribute__((constructor)) static void start(void) {
     char path[PATH_MAX];
     started_ms = now_ms();
     limit(RLIMIT_NOFILE, "HOST_OPEN_FILES");
     limit(RLIMIT_AS, "HOST_ADDRESS_BYTES");
+    if (number("HOST_SPARSE_FILES")) ignore_fallocate();
     if (host_file(path, "loaded")) close(creat(path, 0600));
 }
 

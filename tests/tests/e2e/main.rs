@@ -230,6 +230,7 @@ const CASES: &[Case] = &tests::cases![
     full_disks::large_conditional_deletes_leave_the_way_out,
     full_disks::store_of_long_keys_has_room_after_one_compaction,
     full_disks::reserve_gives_space_to_the_log,
+    full_disks::reserve_without_space_is_reported,
     full_disks::member_without_inodes_for_its_reserve_takes_writes: slow,
     full_disks::freed_space_is_kept_from_another_program: slow,
     full_disks::leader_does_not_count_the_room_that_a_backlog_takes: slow,

@@ -8,6 +8,7 @@ use tests::case::{TestContext, Verdict};
 use tests::client::prefix;
 use tests::cluster::{ClusterSpec, Program};
 use tests::condition::Condition;
+use tests::ctl::Ctl;
 use tests::needs_instar;
 use tests::volume::{FileSystem, Volume};
 use tests::wait::{eventually, until};
@@ -148,6 +149,20 @@ pub async fn member_without_inodes_for_its_reserve_takes_writes(
         put_batch(&member.client(), number).await?;
     }
     member.wait_logged("cannot measure or reserve disk space").await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn reserve_without_space_is_reported(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).with_disks().prepare()?;
+    cluster.members[0].keep_files_sparse()?;
+    cluster.start_all().await?;
+    let member = &mut cluster.members[0];
+    member.wait_logged("the file system gives the reserve's files no space").await?;
+    let ctl = Ctl::instarctl()?.of(member);
+    eventually("doctor reports it", async || ctl.doctor_says("does not hold the reserve").await)
+        .await?;
+    put_batch(&member.client(), 0).await?;
     Ok(Verdict::Passed)
 }
 

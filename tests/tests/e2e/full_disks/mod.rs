@@ -24,6 +24,7 @@ use tonic::{Code, Status};
 pub use self::file_systems::{
     freed_space_is_kept_from_another_program, member_without_inodes_for_its_reserve_takes_writes,
     on_btrfs, on_ext4, on_ext4_as_a_user, on_xfs, reserve_gives_space_to_the_log,
+    reserve_without_space_is_reported,
 };
 pub use self::random::{random_one_member, random_three_members, small_follower_keeps_its_reserve};
 pub use self::way_out::{
