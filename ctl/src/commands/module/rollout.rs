@@ -96,8 +96,8 @@ impl Activation {
             loop {
                 match rpc!(client, Never, module.activate(request.clone())) {
                     Err(failure) if failure.cause == Cause::StillCompiling => eprintln!(
-                        "still waiting for every voter to compile {name}; check that all members \
-                         are running, or press Ctrl-C and repeat this command later"
+                        "still waiting for every voter to compile {name}; run `doctor` to check \
+                         that all members serve, or press Ctrl-C and repeat this command later"
                     ),
                     result => return result,
                 }

@@ -257,8 +257,8 @@ async fn wait_until_ready(
         match component.voters.iter().find(|voter| !voter.ready) {
             Some(late) if Instant::now() >= deadline => {
                 let message = format!(
-                    "member {0:x} has not compiled the machine in time: check that it is running, \
-                     and prepare again; if it is down, pass --without-member={0:x}",
+                    "member {0:x} has not compiled the machine in time: check it with `instarctl \
+                     doctor`, and prepare again; if it does not serve, pass --without-member={0:x}",
                     late.member_id
                 );
                 return Err(reject(DEADLINE_EXCEEDED, message));

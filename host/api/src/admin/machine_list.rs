@@ -24,23 +24,31 @@ use crate::error::RequestError;
 /// Like [`list`], and finds out what the state does not record.
 pub(crate) async fn list_with_probes(shared: &Shared) -> Result<pb::Machines, RequestError> {
     let mut machines = list(shared)?;
-    mark_unreachable(shared, &mut machines).await;
+    mark_unavailable(shared, &mut machines).await;
     let (machine, view) = (shared.machines.active(), shared.views.latest());
     let failure = blocking(move || maintenance_failure(&machine, &view)).await?;
     machines.maintenance_failure = failure.map_err(unavailable)?.unwrap_or_default();
     Ok(machines)
 }
 
-/// Marks the active state machine as not ready on voters that are unreachable.
-async fn mark_unreachable(shared: &Shared, machines: &mut pb::Machines) {
+/// Marks the active state machine as not ready on voters that receive no entries. The log alone cannot show
+/// that.
+async fn mark_unavailable(shared: &Shared, machines: &mut pb::Machines) {
     let active = machines.components.iter_mut().find(|it| it.digest == machines.active);
     let Some(active) = active else { return };
-    let probes = active.voters.iter().map(|voter| shared.node.raft.is_responding(voter.member_id));
-    let probes = join_all(probes).await;
-    for (voter, _) in active.voters.iter_mut().zip(probes).filter(|(_, responds)| !responds) {
-        voter.ready = false;
-        voter.refusal = "it does not answer".to_owned();
-    }
+    let raft = &shared.node.raft;
+    let probe = async |voter: &mut pb::Readiness| {
+        let id = voter.member_id;
+        let (responds, state) = tokio::join!(raft.is_responding(id), raft.serving_state(id));
+        if !responds {
+            voter.ready = false;
+            voter.refusal = "it does not answer".to_owned();
+        } else if !state.stores_entries() {
+            voter.ready = false;
+            voter.refusal = format!("it does not serve ({})", state.label());
+        }
+    };
+    join_all(active.voters.iter_mut().map(probe)).await;
 }
 
 /// Tries the step that the leader would propose next. Any member finds the same.

@@ -381,7 +381,7 @@ async fn prepare(shared: &Shared, digest: &Bytes) -> Result<(), RequestError> {
         if tokio::time::Instant::now() >= deadline {
             let message = match late_voter(shared, digest)? {
                 Some(id) => format!(
-                    "member {id:x} has not compiled the module in time: check that it is running"
+                    "member {id:x} has not compiled the module in time: check it with `instarctl doctor`"
                 ),
                 None => "not all voters have compiled the module in time".to_owned(),
             };
