@@ -312,6 +312,7 @@ impl Client {
             response = self.send_with_retries(retry, attempt, &last_error) => response,
             never = self.report_retries(&last_error) => match never {},
         };
+        let response = response.map_err(|failure| with_last_error(failure, last_error.take()));
         let is_first = self.is_new.replace(false);
         match response {
             Err(failure) if is_first => Err(probe::explain(failure, &self.settings).await),
@@ -427,6 +428,18 @@ async fn first_dial(settings: &Settings, deadline: Option<Instant>) -> Result<Co
         Err(failure) => Err(probe::explain(failure, settings).await),
         dialled => dialled,
     }
+}
+
+/// The deadline usually ends a request during a retry, and would then hide why the earlier attempts failed.
+fn with_last_error(mut failure: Failure, last_error: String) -> Failure {
+    let has_timed_out = matches!(failure.cause, Cause::Deadline | Cause::NoConnection);
+    if has_timed_out && !last_error.is_empty() && Cause::of_text(&last_error) != Cause::Deadline {
+        if failure.hint.is_empty() {
+            failure.hint = format!("the last error was: {last_error}");
+        }
+        failure.last_error = Some(last_error.into());
+    }
+    failure
 }
 
 /// Awaits `work`, and fails if the deadline passes first.

@@ -35,6 +35,8 @@ pub struct Failure {
     pub grpc_code: Option<Code>,
     /// Whether `probe` has found that the endpoint has no leader.
     pub lacks_leader: bool,
+    /// If a request has timed out during a retry: why the previous attempt had failed.
+    pub last_error: Option<Box<str>>,
 }
 
 impl Failure {

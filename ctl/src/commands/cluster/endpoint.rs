@@ -40,7 +40,10 @@ async fn check_health(invocation: &Invocation, settings: &Settings, endpoint: &s
     let client: Result<Client, Failure> = queried.await;
     let took = Some(started.elapsed());
     let error = match client {
-        Err(failure) => failure.message,
+        Err(failure) => {
+            print_last_error(endpoint, &failure);
+            failure.message
+        }
         Ok(client) => match alarm::all(&client).await {
             Err(_) => "Unable to fetch the alarm list".to_owned(),
             Ok(response)
@@ -90,6 +93,7 @@ pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
             Ok(status) => statuses.push((endpoint, status)),
             Err(failure) => {
                 eprintln!("Failed to get the status of endpoint {endpoint} ({failure})");
+                print_last_error(&endpoint, &failure);
                 failed = true;
             }
         }
@@ -118,6 +122,13 @@ pub async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {
     }
     settings.output.print(&Reply::HashKv(hashes))?;
     last.map_or(Ok(()), Err)
+}
+
+/// etcdctl's output has only the timeout, without the reason that the member has given.
+fn print_last_error(endpoint: &str, failure: &Failure) {
+    if let Some(error) = &failure.last_error {
+        eprintln!("Hint: the last error from {endpoint} was: {error}");
+    }
 }
 
 /// Connects to one endpoint, with the command timeout.
