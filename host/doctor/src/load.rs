@@ -19,6 +19,8 @@ const LAG: u64 = 1_000;
 /// Growth is fast if, at its rate over the first number of seconds, it fills the quota within the
 /// third. There must be samples for at least the second.
 const GROWTH: [(u32, u32, f64); 2] = [(60, 15, 1_800.0), (3_600, 1_200, 86_400.0)];
+/// A client is named as the cause of growth only if the data grows at most this many times as fast as it writes.
+const GROWTH_PER_WRITE: f64 = 20.0;
 
 /// A member gets its name when it first starts.
 pub fn member_name(member: &pb::LoadMember) -> String {
@@ -66,21 +68,30 @@ pub async fn load<E: CheckError, F: Future<Output = Result<pb::TopResponse, E>>>
             {
                 let clients = top(first(By::Client, Sort::BytesIn)).await?;
                 let (usage, names) = culprit(&top, Sort::BytesIn, clients).await?;
-                let rate = size(rate);
-                let minutes = (seconds / 60.0).ceil();
-                let writes = size(usage.bytes_in);
-                found.push(Finding::Problem(
-                format!(
-                    "the data grows by {rate}/s, and fills the quota in {minutes} min; the largest \
-                     share of the writes, {writes}/s, comes from {names}"
-                ),
-                "see `top --by size`; if history grows, compact more often \
-                 (--auto-compaction-retention); otherwise stop that client, or delete keys",
-            ));
+                found.push(fast_growth(rate, seconds, usage.bytes_in, &names));
             }
             Ok(found)
         };
     checked.await.unwrap_or_else(|why: E| vec![failed("the load", why)])
+}
+
+/// `writes` is the current rate of the client that writes most, in bytes per second.
+fn fast_growth(rate: f64, seconds: f64, writes: f64, names: &str) -> Finding {
+    let minutes = (seconds / 60.0).ceil();
+    // The rate covers minutes, so the client that caused it may have finished.
+    let writer = if writes * GROWTH_PER_WRITE >= rate {
+        format!("the largest share of the writes, {}/s, comes from {names}", size(writes))
+    } else {
+        "no single client writes much now".to_owned()
+    };
+    Finding::Problem(
+        format!(
+            "the data grows by {}/s, and fills the quota in {minutes} min; {writer}",
+            size(rate)
+        ),
+        "see `top --by size`; if history grows, compact more often (--auto-compaction-retention); \
+         otherwise stop the clients that write most, or delete keys",
+    )
 }
 
 fn first(by: By, sort: Sort) -> pb::TopRequest {
@@ -308,6 +319,13 @@ mod tests {
              the writes, 100.0 kB/s, comes from alice (app/1) on /a/",
         ];
         assert_eq!(problems(strained, history(|seconds| f64::from(seconds) / 10.0)), expected);
+    }
+
+    #[test]
+    fn light_writer_is_not_named_as_the_cause_of_growth() {
+        let light = pb::Usage { requests: 100.0, work: 1.0, bytes_in: 500.0, ..Default::default() };
+        let found = problems(light, history(|seconds| f64::from(seconds) / 10.0));
+        assert!(found[0].ends_with("274 min; no single client writes much now"), "{found:?}");
     }
 
     #[test]

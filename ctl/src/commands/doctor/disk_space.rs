@@ -39,7 +39,8 @@ pub fn of_member(address: &str, metrics: &str, db_size: i64) -> Option<Finding> 
     let holders =
         Vec::from_iter(holders.map(|(Reverse(it), name)| format!("{} for {name}", go::size(*it))));
     let text = format!(
-        "{address}: its disk has {} free, and is {} {} its reserve of {}; it uses {}",
+        "{address}: its disk has {} free; counting the unused space in its files, it is {} {} its \
+         reserve of {}; it uses {}",
         go::size(free),
         go::size(room.unsigned_abs()),
         if room > 0 { "above" } else { "into" },

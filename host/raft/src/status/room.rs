@@ -203,7 +203,9 @@ impl WriteRoom {
             (Some(own), false) => {
                 Some(format!("{own}; this member falls behind once its reserve is used"))
             }
-            (None, true) => Some(format!("the disks of other members are full; {REFUSED}")),
+            (None, true) => Some(format!(
+                "the disks of other members are full; {REFUSED}, or a stopped member that has room is started"
+            )),
             (None, false) => None,
         }
     }
