@@ -230,7 +230,7 @@ impl Node {
         self.status.leader.wait_reached().await;
         self.raft.wait_published().await;
         self.raft.wait_vote().await;
-        self.upgrade.started().await;
+        self.upgrade.finish_start().await;
     }
 
     /// Compares this member's state digests with those of the voters.

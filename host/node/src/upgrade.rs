@@ -7,6 +7,8 @@
 //!   been rolled back.
 //! - Nothing here affects the result of an entry.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -60,6 +62,8 @@ pub struct Upgrade {
     about: About,
     /// Notified once clients need not wait for the cluster's first environment.
     started: Notify,
+    /// True until `Node::ready` returns.
+    is_starting: AtomicBool,
 }
 
 impl Upgrade {
@@ -76,6 +80,7 @@ impl Upgrade {
             uploads: OnceLock::new(),
             about,
             started: Notify::new(),
+            is_starting: true.into(),
         });
         tokio::spawn(upgrade.clone().settle(views.clone(), shared.handles.own(), is_new));
         tokio::spawn(upgrade.clone().compare_uploads());
@@ -103,6 +108,7 @@ impl Upgrade {
             commit: self.about.commit.to_owned(),
             foreign_call: call.map(|call| call.1.clone()).unwrap_or_default(),
             serving: self.peers.status().service.state().into(),
+            is_starting: self.is_starting.load(Relaxed),
             start_flags: Some(
                 self.about.start_flags.describe(&self.peers.status().members.applied().records()),
             ),
@@ -110,9 +116,10 @@ impl Upgrade {
     }
 
     /// Waits until a new cluster has its environment, so that no client request is applied in an
-    /// older one.
-    pub(crate) async fn started(&self) {
+    /// older one. This is the last step of a member's start.
+    pub(crate) async fn finish_start(&self) {
         self.started.notified().await;
+        self.is_starting.store(false, Relaxed);
     }
 
     /// Asks all members, including learners, what their binaries support.
@@ -254,12 +261,14 @@ fn surveyed(id: u64, record: &MemberAttributes, reply: Reply) -> UpgradeMember {
     let mut member = UpgradeMember { id, name: record.name.clone(), ..UpgradeMember::default() };
     member.reachable = !matches!(reply, Reply::None);
     let mut state = ServingState::Unknown;
+    let mut is_starting = false;
     match reply {
         Reply::None if record.data_incarnation.is_empty() => {}
         Reply::None => member.environments.clone_from(&record.environments),
         Reply::OlderBinary => member.environments = vec![Environment::V3.to_string()],
         Reply::Described(described) => {
             state = described.serving();
+            is_starting = described.is_starting;
             member.environments = described.environments;
             member.architecture = described.architecture;
             member.uploads = described.uploads;
@@ -279,6 +288,9 @@ fn surveyed(id: u64, record: &MemberAttributes, reply: Reply) -> UpgradeMember {
     } else if !state.is_healthy() {
         // The new binary may be the cause, and finalising would rule out the old one.
         format!("does not serve ({}): `instarctl doctor` says why", state.label())
+    } else if is_starting {
+        // A restart forgets a fault such as a full disk, and the member needs seconds to find it again.
+        "has not caught up since its start: try again".to_owned()
     } else {
         String::new()
     };
@@ -314,6 +326,15 @@ mod tests {
             let member = surveyed(1, record, reply);
             assert!(member.obstacle.starts_with(obstacle), "{member:?}");
         }
+    }
+
+    #[test]
+    fn member_that_is_starting_blocks_the_upgrade() {
+        let environments = Environment::supported_names();
+        let upgraded = record(environments.clone());
+        let starting = DescribeResponse { environments, is_starting: true, ..Default::default() };
+        let member = surveyed(1, &upgraded, Reply::Described(starting.into()));
+        assert!(member.obstacle.starts_with("has not caught up"), "{member:?}");
     }
 
     #[test]

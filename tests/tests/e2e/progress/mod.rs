@@ -28,7 +28,10 @@ use self::connections::{
     lost_connection_for_entries_is_replaced,
 };
 use self::harness::faults_hit_only_their_packets;
-use self::states::{commands_beside_a_full_follower, commands_beside_each_state};
+use self::states::{
+    commands_beside_a_full_follower, commands_beside_each_state,
+    full_follower_gives_its_reason_to_a_user, restart_does_not_hide_a_full_follower,
+};
 use self::undisturbed::{packet_loss_deposes_no_leader, slow_link_is_not_redialled};
 use crate::metrics::metric;
 use crate::progress;
@@ -44,6 +47,8 @@ pub const CASES: &[Case] = &on_hosts(tests::cases![
     progress::older_clients_retry_a_refused_write: compiling slow,
     progress::instarctl_leaves_a_member_without_a_quorum: early,
     progress::commands_beside_a_full_follower: early,
+    progress::full_follower_gives_its_reason_to_a_user: slow,
+    progress::restart_does_not_hide_a_full_follower: slow,
     progress::commands_beside_each_state: early slow,
     progress::slow_link_is_not_redialled: early slow,
     progress::packet_loss_deposes_no_leader: early slow,

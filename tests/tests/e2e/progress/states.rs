@@ -4,6 +4,7 @@ use std::fs;
 use std::future::ready;
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use proto::instar::v1::ServingState;
 use tests::case::{TestContext, Verdict};
@@ -40,6 +41,48 @@ pub struct Scene {
 pub async fn commands_beside_a_full_follower(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     check(&ctx, ServingState::DiskFull).await?;
+    Ok(Verdict::Passed)
+}
+
+/// Without its leader's entries, a member cannot check a password.
+pub async fn full_follower_gives_its_reason_to_a_user(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut scene = Scene::start(&ctx, ServingState::DiskFull).await?;
+    scene.enter(ServingState::DiskFull).await?;
+    let [leader, subject] = [scene.leader, scene.subject].map(|at| &scene.cluster.members[at]);
+    let ctl = Ctl::instarctl()?;
+    for command in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        ctl.at(&leader.address).succeeds(command).await?;
+    }
+    let own = ctl.at(&subject.address).flags("--user=root:secret --command-timeout=3s");
+    let commands = ["endpoint status", "endpoint health", "put a b"];
+    for output in try_join_all(commands.map(|command| own.run(command))).await? {
+        ensure!(!output.succeeded() && output.stderr.contains("more free space"), "{output:?}");
+    }
+    Ok(Verdict::Passed)
+}
+
+/// A restarted member needs some seconds to find that its disk is still full.
+pub async fn restart_does_not_hide_a_full_follower(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut scene = Scene::start(&ctx, ServingState::DiskFull).await?;
+    scene.enter(ServingState::DiskFull).await?;
+    let ctl = Ctl::instarctl()?.of(&scene.cluster.members[scene.leader]);
+    let member = &mut scene.cluster.members[scene.subject];
+    member.kill();
+    scene.volumes[scene.subject].fill()?;
+    member.spawn()?;
+    let mut statuses = Vec::new();
+    until("the member reports its full disk again", async || {
+        let status = ctl.succeeds("upgrade status").await?;
+        let is_reported = status.contains("(disk_full)");
+        statuses.push(status);
+        Ok(is_reported)
+    })
+    .await?;
+    for status in statuses {
+        ensure!(status.matches(" has instar/").count() == 2, "it could be finalised: {status}");
+    }
     Ok(Verdict::Passed)
 }
 
@@ -181,6 +224,10 @@ async fn check_reports(scene: &Scene, state: ServingState) -> Result<()> {
     let reported = listed.iter().find(is_subject).context("the member is not listed")?.serving();
     let expected = if state == ServingState::NoLeader { ServingState::Unknown } else { state };
     ensure!(reported == expected, "Cluster.Status reports {reported:?}");
+    if !state.stores_entries() {
+        let machines = ctl.at(&through.address).succeeds("machine list").await?;
+        ensure!(machines.contains("active on 2 of 3"), "{machines}");
+    }
     Ok(())
 }
 
