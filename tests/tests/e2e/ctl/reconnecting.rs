@@ -68,13 +68,14 @@ pub async fn watch_resumes_without_missing_events(ctx: TestContext) -> Result<Ve
     .await?;
     // Disconnect before the first event (graceful shutdown) and after it (kill).
     for (round, value) in ["first", "second"].into_iter().enumerate() {
-        proxy.close().await;
         match round {
             0 => {
                 cluster.members[0].terminate().await?;
             }
             _ => cluster.members[0].kill(),
         }
+        // Not earlier: the metric counts a watcher before the client has the response with its revision.
+        proxy.close().await;
         cluster.members[0].start().await?;
         let client = cluster.client(0);
         cluster.members[0].retry_until_ok(async || client.get("w").await).await?;
