@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use proto::instar::v1::ServingState;
 use tests::case::{TestContext, Verdict};
 use tests::client::within;
-use tests::cluster::{Cluster, Fsync, PEER_PORT, Packets, Program};
+use tests::cluster::{Cluster, Fsync, PEER_PORT, Packets, Program, require_dynamic_server};
 use tests::ctl::Ctl;
 use tests::needs_instar;
 use tests::volume::Volume;
@@ -88,6 +88,8 @@ pub async fn restart_does_not_hide_a_full_follower(ctx: TestContext) -> Result<V
 
 pub async fn commands_beside_each_state(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
+    // `DiskStalled` needs it. Among the failures below, the runner would not see that the case is skipped.
+    require_dynamic_server()?;
     // No fault holds a member in `CatchingUp`. It shares every decision with `Stalled`.
     let states = ServingState::ALL.into_iter().filter(|it| *it != ServingState::CatchingUp);
     let checks = states.map(async |state| {
