@@ -321,7 +321,7 @@ impl Client {
     }
 
     /// Without a deadline, nothing else would tell the user that a request keeps failing.
-    async fn report_retries(&self, last_error: &RefCell<String>) -> Infallible {
+    async fn report_retries(&self, last_error: &RefCell<Option<Failure>>) -> Infallible {
         while self.deadline.get().is_none() {
             tokio::time::sleep(RETRY_REPORT_DELAY).await;
             if !self.has_hinted.get()
@@ -330,12 +330,8 @@ impl Client {
             {
                 eprintln!("Hint: {hint}");
             }
-            if !last_error.borrow().is_empty() {
-                logging::log(
-                    "warn",
-                    "retrying until a member serves",
-                    &[("error", &last_error.borrow())],
-                );
+            if let Some(last) = &*last_error.borrow() {
+                logging::log("warn", "retrying until a member serves", &[("error", &last.message)]);
                 break;
             }
         }
@@ -346,7 +342,7 @@ impl Client {
         &self,
         retry: Retry,
         attempt: F,
-        last_error: &RefCell<String>,
+        last_error: &RefCell<Option<Failure>>,
     ) -> Result<T, Failure>
     where
         F: Fn(Service) -> A,
@@ -355,12 +351,12 @@ impl Client {
         let mut learners = if self.settings.endpoints.len() > 1 { LEARNER_RETRIES_MAX } else { 0 };
         loop {
             let endpoint = self.endpoint();
-            let status = match with_deadline(self.deadline.get(), attempt(self.service())).await? {
+            let status = match send_in_time(self.deadline.get(), attempt(self.service())).await? {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status,
             };
             let failure = Failure::from(status.clone());
-            last_error.replace(failure.message.clone());
+            last_error.replace(Some(failure.clone()));
             // A client that authenticates by certificate has no token to renew, and just retries.
             let has_certificate_only = self.settings.credentials.is_none();
             if failure.cause == Cause::NotProposed
@@ -386,7 +382,7 @@ impl Client {
     /// Fetches an HTTP endpoint of the server, and stops once it has read `bytes_max`. Works only
     /// over TLS: on plaintext connections, servers treat all HTTP/2 as gRPC.
     pub async fn http_get(&self, path: &'static str, bytes_max: usize) -> Result<Vec<u8>, Failure> {
-        with_deadline(self.deadline.get(), self.read_body(path, bytes_max)).await?
+        send_in_time(self.deadline.get(), self.read_body(path, bytes_max)).await?
     }
 
     async fn read_body(&self, path: &'static str, bytes_max: usize) -> Result<Vec<u8>, Failure> {
@@ -431,15 +427,29 @@ async fn first_dial(settings: &Settings, deadline: Option<Instant>) -> Result<Co
 }
 
 /// The deadline usually ends a request during a retry, and would then hide why the earlier attempts failed.
-fn with_last_error(mut failure: Failure, last_error: String) -> Failure {
+fn with_last_error(mut failure: Failure, last_error: Option<Failure>) -> Failure {
     let has_timed_out = matches!(failure.cause, Cause::Deadline | Cause::NoConnection);
-    if has_timed_out && !last_error.is_empty() && Cause::of_text(&last_error) != Cause::Deadline {
+    // The messages of these two causes would only repeat that a deadline has passed.
+    let adds_reason = |last: &Failure| !matches!(last.cause, Cause::Deadline | Cause::NotProposed);
+    if has_timed_out && let Some(last) = last_error.filter(adds_reason) {
         if failure.hint.is_empty() {
-            failure.hint = format!("the last error was: {last_error}");
+            failure.hint = format!("the last error was: {last}");
         }
-        failure.last_error = Some(last_error.into());
+        failure.last_error = Some(last.message.into());
     }
     failure
+}
+
+/// Like `with_deadline`, but does not send `request` if the deadline has already passed. A timer expires up to a
+/// millisecond late, which is enough for a member to execute the request.
+async fn send_in_time<T>(
+    deadline: Option<Instant>,
+    request: impl Future<Output = T>,
+) -> Result<T, Failure> {
+    if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+        return Err(Failure::deadline());
+    }
+    with_deadline(deadline, request).await
 }
 
 /// Awaits `work`, and fails if the deadline passes first.
@@ -628,4 +638,29 @@ fn configured(endpoint: Endpoint, settings: &Settings) -> Endpoint {
         .http2_keep_alive_interval(settings.keepalive_time.max(PING_INTERVAL_MIN))
         .keep_alive_timeout(settings.keepalive_timeout)
         .tcp_nodelay(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn request_is_not_sent_after_its_deadline() {
+        let is_sent = Cell::new(false);
+        let request = || async { is_sent.set(true) };
+        assert_eq!(send_in_time(Some(Instant::now()), request()).await, Err(Failure::deadline()));
+        assert!(!is_sent.get());
+        assert_eq!(send_in_time(None, request()).await, Ok(()));
+        assert!(is_sent.get());
+    }
+
+    #[test]
+    fn timeout_names_the_last_error_unless_that_is_a_timeout_too() {
+        let after = |status: Status| with_last_error(Failure::deadline(), Some(status.into()));
+        let no_leader = after(Status::unavailable("etcdserver: no leader"));
+        assert_eq!(no_leader.hint, "the last error was: etcdserver: no leader");
+        for code in [Code::DeadlineExceeded, Code::Unknown] {
+            assert_eq!(after(Status::new(code, "context deadline exceeded")), Failure::deadline());
+        }
+    }
 }
