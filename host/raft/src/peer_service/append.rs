@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use instar_metrics::metrics;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
+use parking_lot::Mutex;
 use prost::Message;
 use proto::instar::peer as pb;
 use proto::instar::v1::ServingState;
@@ -14,7 +15,7 @@ use tonic::{Request, Status, Streaming};
 use super::disk_space;
 use super::heartbeats::Heartbeats;
 use super::identity::IdentityCheck;
-use super::inflow::{Inflow, ReadCounter};
+use super::inflow::{Inflow, ReadCounter, Responses};
 use super::response::{ResponseStream, invalid, stopped};
 use crate::election::driver::Elections;
 use crate::log::store::LogStore;
@@ -71,10 +72,11 @@ impl AppendService {
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<ResponseStream<pb::AppendResponse>, Status> {
+        let responses = Arc::default();
         if request.metadata().contains_key(CARRIES_ENTRIES)
             && let Some(connection) = request.extensions().get::<ReadCounter>()
         {
-            self.inflow.set_connection(connection);
+            self.inflow.set_stream(connection, &responses);
         }
         let mut messages = request.into_inner();
         let Some(first) = messages.message().await? else { return Ok(Box::pin(stream::empty())) };
@@ -85,7 +87,7 @@ impl AppendService {
         Ok(if is_heartbeat {
             self.serve_heartbeats(messages, open)
         } else {
-            self.append_entries(messages, open)
+            self.append_entries(messages, open, responses)
         })
     }
 
@@ -121,12 +123,14 @@ impl AppendService {
             if serving.state == ServingState::DiskStalled {
                 return Err(Status::unavailable(&*serving.reason.unwrap_or_default()));
             }
+            let inflow = inflow.report();
             let response = pb::AppendResponse {
                 log_busy: sync_scheduler.queued() > 0,
                 needs_tunnel: result.is_ok() && peers.follow(from),
                 room_bytes: Some(disk_space::room_bytes(&log, peers.status())),
                 serving: serving.state.into(),
-                append_bytes: inflow.bytes(),
+                append_bytes: inflow.append_bytes,
+                acknowledged_index: inflow.acknowledged_index,
                 time_ms: peers.status().clock.now_ms(),
                 ..append_response(result)
             };
@@ -141,6 +145,7 @@ impl AppendService {
         &self,
         messages: impl Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
         open: OpenStream,
+        responses: Arc<Mutex<Responses>>,
     ) -> ResponseStream<pb::AppendResponse> {
         let identity_check = self.identity_check.clone();
         let sync_scheduler = self.sync_scheduler.clone();
@@ -148,9 +153,9 @@ impl AppendService {
         // Set by the first message: all messages come from the same member.
         let traffic = Arc::new(OnceLock::new());
         let sent = traffic.clone();
-        let unanswered = self.inflow.begin_stream();
-        let skip_queue = unanswered.clone();
-        let messages = messages.inspect_ok(move |it| unanswered.lock().push_back(it.unanswered));
+        let awaited = responses.clone();
+        let messages =
+            messages.inspect_ok(move |it| awaited.lock().unanswered.push_back(it.unanswered));
         let status = self.peers.status().clone();
         let requests =
             disk_space::admitted(messages, self.log.clone(), status).map(move |message| {
@@ -185,8 +190,12 @@ impl AppendService {
             std::future::ready(request)
         });
         let results = self.raft.stream_append(admitted).filter_map(move |result| {
-            let mut skip_queue = skip_queue.lock();
-            let is_wanted = skip_queue.pop_front() != Some(true) || !matches!(result, Ok(Ok(_)));
+            let mut responses = responses.lock();
+            let is_wanted =
+                responses.unanswered.pop_front() != Some(true) || !matches!(result, Ok(Ok(_)));
+            if is_wanted && let Ok(Ok(Some(last))) = &result {
+                responses.acknowledged_index = last.index;
+            }
             let response = is_wanted.then(|| result.map(append_response).map_err(stopped));
             if let (Some(Ok(response)), Some(traffic)) = (&response, sent.get()) {
                 traffic.sent_bytes.inc_by(response.encoded_len() as u64);

@@ -1,14 +1,14 @@
-//! Counts the bytes that arrive on the connection for entries, so that the leader can tell a slow link
-//! from a lost connection (`transport::delivery`).
+//! What a follower knows of its newest stream of entries. Heartbeat responses report it, so that the leader can
+//! tell a slow link from a connection that is lost in either direction (`transport::delivery`).
+//!
+//! Invariant: only the newest stream counts. The pings and acknowledgements of an earlier leader's connection say
+//! nothing about the current one.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-
-/// For each request of a stream that awaits its result: whether the leader wants only a rejection.
-pub(super) type Unanswered = Mutex<VecDeque<bool>>;
 
 /// The bytes read from one connection of a peer.
 #[derive(Debug, Clone, Default)]
@@ -20,31 +20,58 @@ impl ReadCounter {
     }
 }
 
+/// The responses of one stream of entries.
+#[derive(Debug, Default)]
+pub(super) struct Responses {
+    /// For each request that awaits its result: whether the leader wants only a rejection.
+    pub unanswered: VecDeque<bool>,
+    /// The last index that a response has acknowledged.
+    pub acknowledged_index: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Inflow {
-    /// Only the newest connection counts. The pings on that of an earlier leader would look like progress.
-    newest_connection: Mutex<ReadCounter>,
-    newest_stream: Mutex<Weak<Unanswered>>,
+    newest: Mutex<(ReadCounter, Weak<Mutex<Responses>>)>,
+}
+
+/// See the fields of the same names in `AppendResponse`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Report {
+    pub append_bytes: Option<u64>,
+    pub acknowledged_index: u64,
 }
 
 impl Inflow {
-    /// Call it when a stream of entries opens.
-    pub fn set_connection(&self, connection: &ReadCounter) {
-        *self.newest_connection.lock() = connection.clone();
+    /// Call it when a stream of entries opens, because its first message can take long to arrive.
+    pub fn set_stream(&self, connection: &ReadCounter, responses: &Arc<Mutex<Responses>>) {
+        *self.newest.lock() = (connection.clone(), Arc::downgrade(responses));
     }
 
-    /// Returns the queue of a stream whose first message has arrived.
-    pub fn begin_stream(&self) -> Arc<Unanswered> {
-        let unanswered = Arc::default();
-        *self.newest_stream.lock() = Arc::downgrade(&unanswered);
-        unanswered
+    pub fn report(&self) -> Report {
+        let (connection, responses) = &*self.newest.lock();
+        let (is_busy, acknowledged_index) = responses.upgrade().map_or((false, 0), |responses| {
+            let responses = responses.lock();
+            (!responses.unanswered.is_empty(), responses.acknowledged_index)
+        });
+        // A member with a request to answer may stop reading although the connection works.
+        let append_bytes = (!is_busy).then(|| connection.0.load(Ordering::Relaxed));
+        Report { append_bytes, acknowledged_index }
     }
+}
 
-    /// The bytes read so far. `None` while this member has a request to answer, because it may then stop
-    /// reading although the connection works.
-    pub fn bytes(&self) -> Option<u64> {
-        let newest = self.newest_stream.lock().upgrade();
-        let is_busy = newest.is_some_and(|unanswered| !unanswered.lock().is_empty());
-        (!is_busy).then(|| self.newest_connection.lock().0.load(Ordering::Relaxed))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_stream_hides_the_earlier_one() {
+        let (inflow, old_connection) = (Inflow::default(), ReadCounter::default());
+        let (old, new) = (Arc::default(), Arc::default());
+        inflow.set_stream(&old_connection, &old);
+        *old.lock() = Responses { unanswered: [false].into(), acknowledged_index: 7 };
+        assert_eq!(inflow.report(), Report { append_bytes: None, acknowledged_index: 7 });
+        inflow.set_stream(&ReadCounter::default(), &new);
+        old_connection.add(5);
+        assert_eq!(inflow.report(), Report { append_bytes: Some(0), acknowledged_index: 0 });
     }
 }

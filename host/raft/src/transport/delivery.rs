@@ -2,13 +2,14 @@
 //! waits.
 //!
 //! Heartbeats have a connection of their own, so their responses show only that the follower is alive.
-//! Each response therefore reports how many bytes of entries the follower has read. If that number
-//! stays the same while entries are unacknowledged, the connection is dialled again.
+//! Each response therefore reports on both directions of the connection for entries: how many bytes the
+//! follower has read, and which entry it has acknowledged last. The connection is dialled again if entries stay
+//! unacknowledged while the follower reads nothing, or if an acknowledgement does not arrive.
 //!
 //! Invariants:
-//! - Any byte that arrives is progress, so a slow link is never redialled.
-//! - The timeout runs only while the follower responds to heartbeats and is not busy with earlier entries,
-//!   and while this member is not suspended.
+//! - While no acknowledgement is missing, any byte that arrives is progress, and so is a follower's work on
+//!   earlier entries. A slow link or a slow disk therefore causes no redial.
+//! - The timeout runs only while the follower responds to heartbeats, and this member is not suspended.
 //! - Only an acknowledged entry shows that a new connection works, because a link with a wrong MTU still
 //!   delivers the first bytes of each connection.
 
@@ -21,8 +22,10 @@ use crate::limits;
 pub struct Sample {
     pub sent_at: Instant,
     pub round_trip: Duration,
-    /// The last entry that the follower has acknowledged.
+    /// The last entry whose acknowledgement this member has received.
     pub acknowledged: u64,
+    /// The last entry whose acknowledgement the follower has sent. 0 from a release that does not report it.
+    pub follower_acknowledged: u64,
     /// `None` if the follower is busy, or runs a release that does not count.
     pub read_bytes: Option<u64>,
 }
@@ -87,7 +90,9 @@ impl Delivery {
             (self.waited, self.redials) = (Duration::ZERO, 0);
             return false;
         }
-        if sample.read_bytes.is_none() || sample.read_bytes != last.read_bytes {
+        let follower_progresses =
+            sample.read_bytes.is_none() || sample.read_bytes != last.read_bytes;
+        if follower_progresses && sample.follower_acknowledged <= sample.acknowledged {
             self.waited = Duration::ZERO;
         } else if self.dial != Dial::Running {
             // A longer gap between heartbeats means that this member was busy or suspended.
@@ -119,6 +124,7 @@ mod tests {
                 sent_at: start + BEAT * *number,
                 round_trip: Duration::ZERO,
                 acknowledged: 1,
+                follower_acknowledged: 1,
                 read_bytes: Some(0),
             };
             edit(*number, &mut sample);
@@ -146,12 +152,27 @@ mod tests {
         assert!(!delivery.is_stuck());
     }
 
+    /// A proxy can go on forwarding one direction of a connection after the other has stopped.
+    #[test]
+    fn entries_that_arrive_do_not_hide_lost_acknowledgements() {
+        let reads = |number, it: &mut Sample| {
+            (it.follower_acknowledged, it.read_bytes) = (2, Some(u64::from(number)));
+        };
+        let is_busy = |_, it: &mut Sample| (it.follower_acknowledged, it.read_bytes) = (2, None);
+        assert_eq!(redials(&mut Delivery::default(), reads)[0], 20);
+        assert_eq!(redials(&mut Delivery::default(), is_busy)[0], 20);
+    }
+
     #[test]
     fn nothing_else_causes_a_redial() {
-        let harmless: [(&str, fn(u32, &mut Sample)); 5] = [
+        let harmless: [(&str, fn(u32, &mut Sample)); 6] = [
             ("idle", |_, it| it.acknowledged = 100),
             ("a slow link", |number, it| it.read_bytes = Some((number / 19).into())),
             ("a slow disk, or an earlier release", |_, it| it.read_bytes = None),
+            ("acknowledgements in flight", |number, it| {
+                it.acknowledged = (number / 19).into();
+                it.follower_acknowledged = it.acknowledged + 1;
+            }),
             ("a long queue", |number, it| {
                 (it.round_trip, it.read_bytes) = (T * 2, Some((number / 59).into()));
             }),

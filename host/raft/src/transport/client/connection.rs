@@ -214,6 +214,7 @@ impl Connection {
             sent_at,
             round_trip: sent_at.elapsed(),
             acknowledged,
+            follower_acknowledged: response.acknowledged_index,
             read_bytes: response.append_bytes,
         };
         if self.state.delivery().observe(sample, self.peers.election_timeout()) {
