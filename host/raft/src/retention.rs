@@ -172,7 +172,7 @@ impl Retention {
     fn room_bytes(&self, margins: u64) -> u64 {
         let budget = &self.peers.status().budget;
         budget
-            .room_for(DataFile::Log)
+            .retention_room_bytes()
             .min(budget.allowance_bytes())
             .max(margins * budget.margin_bytes())
     }

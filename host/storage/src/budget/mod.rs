@@ -167,6 +167,17 @@ impl DiskBudget {
         self.volume(file).map_or(UNLIMITED_BYTES, room)
     }
 
+    /// The room for entries that the log keeps only for followers or the archive. Where holes lose space, the
+    /// log can reuse its own free segments for them, but not the state's free pages.
+    pub fn retention_room_bytes(&self) -> u64 {
+        let room_bytes = self.room_for(DataFile::Log);
+        if !matches!(&self.0.volumes[..], [only] if only.loses_holes) {
+            return room_bytes;
+        }
+        let [state, log] = self.measured(DataFile::Log).files;
+        room_bytes.saturating_sub(state.unused) + log.unused
+    }
+
     pub fn level(&self, file: DataFile) -> Level {
         self.volume(file).map_or(Level::Normal, |volume| self.space(volume).level())
     }

@@ -31,6 +31,8 @@ pub(super) struct Volume {
     pub directory: PathBuf,
     /// See `limits::DISK_MARGIN_BYTES`.
     pub margin: u64,
+    /// See `file_system::loses_holes`. If so, the log and the state each keep their unused parts.
+    pub loses_holes: bool,
     pub tombstone_bytes: AtomicU64,
     /// The value that `DiskBudget::charged_bytes` will have when the available space is used up.
     pub limit: AtomicI64,
@@ -67,6 +69,7 @@ impl Volume {
         let margin = (total / limits::DISK_MARGIN_DIVISOR).min(tunable!(limits::DISK_MARGIN_BYTES));
         let reserve = Reserve::open(reserve.to_owned(), margin)?;
         Ok(Self {
+            loses_holes: file_system::loses_holes(&directory)?,
             directory,
             margin,
             tombstone_bytes: 0.into(),
@@ -95,7 +98,7 @@ impl Volume {
     /// volume already. After an error, the volume counts as unlimited.
     pub fn measure(&self, written: i64) -> io::Result<Option<Measured>> {
         let mut spare = self.spare.lock();
-        let result = spare.measure(&self.directory);
+        let result = spare.measure(&self.directory, self.loses_holes);
         let found = result.as_ref().ok().copied().flatten();
         let available = found.map_or(UNLIMITED_BYTES, |(_, available)| available);
         self.limit.store(written + signed(available), Relaxed);
@@ -120,11 +123,15 @@ impl Volume {
     /// reserve, provided that it has more than `kept_files`. Returns the bytes released, or 0 if there are
     /// none left.
     pub fn release(&self, wanted_bytes: u64, kept_files: u64) -> io::Result<u64> {
-        // Work that can wait must not risk the free pages, which new writes could use in place.
-        if kept_files == WHOLE_RESERVE && file_system::loses_holes(&self.directory)? {
-            return Ok(0);
-        }
         let mut spare = self.spare.lock();
+        // Space that a hole loses never comes back, so holes are the last resort, and only for work that
+        // cannot wait.
+        if self.loses_holes {
+            let freed = spare.reserve.release(kept_files.max(1))?;
+            if freed > 0 || kept_files == WHOLE_RESERVE {
+                return Ok(freed);
+            }
+        }
         for unused in spare.files.iter().filter_map(Weak::upgrade) {
             if let freed @ 1.. = unused.lock().release(wanted_bytes)? {
                 RarePath::UnusedPagesReleased.reached();
@@ -137,7 +144,11 @@ impl Volume {
 
 impl Spare {
     /// Also returns `Space::available`. `None` if the file system reports no size.
-    fn measure(&mut self, directory: &Path) -> io::Result<Option<(Measured, u64)>> {
+    fn measure(
+        &mut self,
+        directory: &Path,
+        loses_holes: bool,
+    ) -> io::Result<Option<(Measured, u64)>> {
         let (mut files, mut available) = ([FileSpace::default(); 2], self.reserve.bytes());
         let has_state = self.files[DataFile::State as usize].strong_count() > 0;
         for file in [DataFile::State, DataFile::Log] {
@@ -146,7 +157,7 @@ impl Spare {
             files[file as usize] = unused.measure()?;
             // New data ends up in the state. If the log is on the state's volume, its free segments therefore
             // count as available only if the file system can take them back.
-            if file == DataFile::State || !has_state || unused.can_release {
+            if file == DataFile::State || !has_state || (unused.can_release && !loses_holes) {
                 available += files[file as usize].unused;
             }
         }

@@ -1,8 +1,9 @@
 //! The disk budget on real file systems, and beside etcd.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::client::prefix;
@@ -48,10 +49,8 @@ async fn on(ctx: TestContext, file_system: FileSystem) -> Result<Verdict> {
         skipped => return Ok(skipped),
     }
     ensure!(matches!(writes_into_the_reserve(&ctx).await?, Verdict::Passed));
-    // Btrfs frees whole extents, so it hands the other program more than the member has released.
-    if file_system != FileSystem::Btrfs {
-        ensure!(matches!(keeps_freed_space(&ctx).await?, Verdict::Passed));
-    }
+    ensure!(matches!(loses_no_space(&ctx).await?, Verdict::Passed));
+    ensure!(matches!(keeps_freed_space(&ctx).await?, Verdict::Passed));
     ensure!(matches!(defragments_into_free_pages(&ctx, file_system).await?, Verdict::Passed));
     random::run(&ctx, None, [1, 3][(ctx.seed % 2) as usize]).await
 }
@@ -98,6 +97,42 @@ async fn keeps_freed_space(ctx: &TestContext) -> Result<Verdict> {
         }
     }
     filler.stop()?;
+    Ok(Verdict::Passed)
+}
+
+/// The log and the state compete for the volume in each round. On Btrfs, a hole in either loses space.
+async fn loses_no_space(ctx: &TestContext) -> Result<Verdict> {
+    const ROUNDS: usize = 4;
+    const MIB: u64 = 80;
+    /// The member's small files, and the file system's metadata.
+    const UNCOUNTED_MIB: u64 = 4;
+    needs_instar!(ctx);
+    let Some((cluster, volumes)) = start(ctx, &[MIB]).await? else { return cannot_mount() };
+    let (member, client) = (&cluster.members[0], cluster.client(0));
+    let batches = put_until_refused(&client).await?;
+    for round in 0..ROUNDS {
+        client.delete_range(prefix("0/")).await?;
+        delete_and_compact(&client, "1/").await?;
+        for number in 0..batches * 3 / 4 {
+            let put = member.retry_until_ok(async || put_batch(&client, number).await).await;
+            put.with_context(|| format!("round {round}, batch {number} of {batches}"))?;
+        }
+    }
+    let directory = &member.data_directory;
+    eventually("all space is free or in the member's files", async || {
+        let mut files =
+            ["member/log.wal", "member/state.redb"].map(|it| directory.join(it)).to_vec();
+        for file in fs::read_dir(directory.join(RESERVE))? {
+            files.push(file?.path());
+        }
+        let mut bytes = volumes[0].free_bytes()?;
+        for file in files {
+            bytes += fs::metadata(file)?.blocks() * 512;
+        }
+        ensure!(bytes >> 20 >= MIB - UNCOUNTED_MIB, "{} of {MIB} MiB are left", bytes >> 20);
+        Ok(())
+    })
+    .await?;
     Ok(Verdict::Passed)
 }
 
