@@ -131,7 +131,16 @@ impl DiskBudget {
         let available = volume.limit.load(Relaxed) - self.charged_bytes();
         let available = if self.has_waiting_writes() { available.min(0) } else { available };
         let tombstones = signed(volume.tombstone_bytes.load(Relaxed));
-        Space { available, tombstones, margin: signed(volume.margin) }
+        let log_only = signed(self.kept_by_files()[DataFile::Log as usize]);
+        Space { available, tombstones, log_only, margin: signed(volume.margin) }
+    }
+
+    /// By `DataFile`, the unused bytes that the other file cannot have, because their volume loses holes.
+    fn kept_by_files(&self) -> [u64; 2] {
+        match &self.0.volumes[..] {
+            [only] if only.loses_holes => self.measured(DataFile::Log).files.map(|it| it.unused),
+            _ => [0; 2],
+        }
     }
 
     fn volume(&self, file: DataFile) -> Option<&Volume> {
@@ -170,12 +179,8 @@ impl DiskBudget {
     /// The room for entries that the log keeps only for followers or the archive. Where holes lose space, the
     /// log can reuse its own free segments for them, but not the state's free pages.
     pub fn retention_room_bytes(&self) -> u64 {
-        let room_bytes = self.room_for(DataFile::Log);
-        if !matches!(&self.0.volumes[..], [only] if only.loses_holes) {
-            return room_bytes;
-        }
-        let [state, log] = self.measured(DataFile::Log).files;
-        room_bytes.saturating_sub(state.unused) + log.unused
+        let [state_bytes, log_bytes] = self.kept_by_files();
+        self.room_for(DataFile::Log).saturating_sub(state_bytes) + log_bytes
     }
 
     pub fn level(&self, file: DataFile) -> Level {

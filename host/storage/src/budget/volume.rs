@@ -98,7 +98,7 @@ impl Volume {
     /// volume already. After an error, the volume counts as unlimited.
     pub fn measure(&self, written: i64) -> io::Result<Option<Measured>> {
         let mut spare = self.spare.lock();
-        let result = spare.measure(&self.directory, self.loses_holes);
+        let result = spare.measure(&self.directory);
         let found = result.as_ref().ok().copied().flatten();
         let available = found.map_or(UNLIMITED_BYTES, |(_, available)| available);
         self.limit.store(written + signed(available), Relaxed);
@@ -144,11 +144,7 @@ impl Volume {
 
 impl Spare {
     /// Also returns `Space::available`. `None` if the file system reports no size.
-    fn measure(
-        &mut self,
-        directory: &Path,
-        loses_holes: bool,
-    ) -> io::Result<Option<(Measured, u64)>> {
+    fn measure(&mut self, directory: &Path) -> io::Result<Option<(Measured, u64)>> {
         let (mut files, mut available) = ([FileSpace::default(); 2], self.reserve.bytes());
         let has_state = self.files[DataFile::State as usize].strong_count() > 0;
         for file in [DataFile::State, DataFile::Log] {
@@ -157,7 +153,7 @@ impl Spare {
             files[file as usize] = unused.measure()?;
             // New data ends up in the state. If the log is on the state's volume, its free segments therefore
             // count as available only if the file system can take them back.
-            if file == DataFile::State || !has_state || (unused.can_release && !loses_holes) {
+            if file == DataFile::State || !has_state || unused.can_release {
                 available += files[file as usize].unused;
             }
         }
