@@ -39,7 +39,11 @@ pub async fn on_xfs(ctx: TestContext) -> Result<Verdict> {
 }
 
 pub async fn on_btrfs(ctx: TestContext) -> Result<Verdict> {
-    on(ctx, FileSystem::Btrfs).await
+    match on(ctx.clone(), FileSystem::Btrfs).await? {
+        // Here only the log can use its free segments, and a follower with a backlog needs them.
+        Verdict::Passed => super::leader_does_not_count_the_room_that_a_backlog_takes(ctx).await,
+        skipped => Ok(skipped),
+    }
 }
 
 async fn on(ctx: TestContext, file_system: FileSystem) -> Result<Verdict> {
