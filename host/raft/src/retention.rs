@@ -22,7 +22,6 @@ use std::time::{Duration, Instant};
 
 use instar_env::{Bug, RarePath, tick, tunable};
 use instar_storage::Views;
-use instar_storage::budget::{DataFile, Level};
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::config::RaftOptions;
@@ -165,16 +164,14 @@ impl Retention {
     }
 
     fn is_disk_low(&self) -> bool {
-        self.peers.status().budget.level(DataFile::Log) >= Level::Low
+        let budget = &self.peers.status().budget;
+        budget.log_room_bytes() < budget.margin_bytes()
     }
 
     /// The disk's room for the log, or so many of the budget's margins if that is more.
     fn room_bytes(&self, margins: u64) -> u64 {
         let budget = &self.peers.status().budget;
-        budget
-            .retention_room_bytes()
-            .min(budget.allowance_bytes())
-            .max(margins * budget.margin_bytes())
+        budget.log_room_bytes().min(budget.allowance_bytes()).max(margins * budget.margin_bytes())
     }
 
     /// The index up to which to purge, so that a follower that has stopped for lack of disk space gets a

@@ -13,8 +13,8 @@ pub const SNAPSHOT_RELEASE_BYTES: u64 = 16 << 20;
 /// default. A small volume has its size divided by the divisor instead.
 pub const DISK_MARGIN_BYTES: u64 = 4 << 20;
 pub const DISK_MARGIN_DIVISOR: u64 = 16;
-/// The reserve in those units, apart from the room for tombstones. It covers a segment of the log, the
-/// pages of two checkpoints, and writes in flight.
+/// The reserve in those units, apart from the room for tombstones. It covers the pages of two checkpoints,
+/// writes in flight, and entries that do not fit in the fixed part of the log.
 pub const DISK_RESERVE_MARGINS: u64 = 4;
 /// Below this room in those units, the disk is measured more often.
 pub const DISK_TIGHT_MARGINS: u64 = 16;
@@ -80,8 +80,11 @@ pub const OVERLAY_ARENA_BYTES: usize = 64 << 10;
 /// The size of the first arena block. Most batches are one small entry, and small allocations are
 /// cheap.
 pub const OVERLAY_FIRST_ARENA_BYTES: usize = 1 << 10;
-/// The unit in which the log file grows and is reused.
+/// The unit in which the log file grows and is reused. A log on a small volume uses the budget's margin instead.
 pub const LOG_SEGMENT_BYTES: u64 = 4 << 20;
+/// The segments at the start of the log file that always keep their disk space. The entries that a member
+/// with a full disk retains can lie in two of them, which leaves one for new entries.
+pub const LOG_FIXED_SEGMENTS: u64 = 3;
 /// A new segment is not filled with zeros if recent frames have this size on average. The zeros would double the
 /// bytes written, and the journal commit that they save is small beside such frames.
 pub const LOG_UNFILLED_FRAME_BYTES: u64 = 32 << 10;

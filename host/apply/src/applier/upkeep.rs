@@ -81,8 +81,7 @@ impl Applier {
     }
 
     fn checkpoint_interval(&self) -> Duration {
-        let budget = self.state.budget();
-        if budget.room_bytes() < budget.margin_bytes() {
+        if self.state.budget().is_low() {
             LOW_DISK_CHECKPOINT_INTERVAL
         } else {
             Duration::from_millis(tunable!(limits::CHECKPOINT_INTERVAL_MS))

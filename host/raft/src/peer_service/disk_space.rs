@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use futures_util::{Stream, TryStreamExt};
 use instar_env::RarePath;
 use instar_storage::NoSpace;
-use instar_storage::budget::{COPIES_PER_WRITE, Work};
+use instar_storage::budget::Work;
 use prost::Message;
 use proto::instar::peer as pb;
 use proto::instar::v1::ServingState;
@@ -119,13 +119,15 @@ fn check(arrival: &Arrival, log: &LogStore, status: &MemberStatus) -> Result<(),
     // Entries usually arrive before they commit. The quorum needs this member only if they are still
     // uncommitted when the leader sends them again after a refusal.
     let is_awaited = !is_committed && arrival.is_resent;
+    let state_bytes = bytes + unapplied;
+    let log_bytes = state_bytes.saturating_sub(budget.log_spare_bytes());
     let (work, needed_bytes) = match status.room.bytes() {
         // A cluster without room accepts only writes that add no data, and may need this member to commit
         // them.
         0 if bytes <= limits::DISK_SMALL_WRITE_BYTES => (Work::Recover, bytes),
-        // Count each byte once, not twice, because the log is purged as the state grows.
-        0 if is_awaited => (Work::CompleteQuorum, bytes + unapplied),
-        _ => (Work::Append, COPIES_PER_WRITE * (bytes + unapplied)),
+        // The log does not count, because it is purged as the state grows.
+        0 if is_awaited => (Work::CompleteQuorum, state_bytes),
+        _ => (Work::Append, state_bytes + log_bytes),
     };
     // On failure, report how much space the operator must free to restore the whole reserve as well.
     budget

@@ -6,6 +6,8 @@
 //!
 //! Invariants:
 //! - Small proposals never wait, so that a plain delete and a compaction always get through.
+//! - Large proposals wait until they fit in the room or in the space that the log keeps for itself. A log that
+//!   grew into the reserve would lose a part of it to any other program that is filling the volume.
 //! - Large proposals that exceed the cluster's room are proposed one at a time. A follower might reject
 //!   several of them together, and then no later entry could commit.
 
@@ -14,7 +16,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use instar_storage::DiskBudget;
-use instar_storage::budget::{COPIES_PER_WRITE, Work};
+use instar_storage::budget::{COPIES_PER_WRITE, DataFile, Work};
 
 use crate::types::Proposal;
 
@@ -55,14 +57,18 @@ impl LogSpace {
             return (batch, Vec::new());
         }
         self.budget.measure();
+        let log_bytes = self.budget.room_for(DataFile::Log) + self.budget.log_spare_bytes();
         batch.into_iter().partition(|proposal| {
             let bytes = bytes_of(proposal);
             // A command that is bound to a term cannot wait, because retrying it would reorder that term's
             // commands.
             let must_go = bytes <= SMALL_BYTES || proposal.command.only_in_term != 0;
             let is_alone = needed_bytes <= self.budget.margin_bytes() / 8;
+            // A proposal that is larger than a segment would otherwise wait for ever.
+            let fits_log = needed_bytes + bytes.min(self.budget.margin_bytes()) <= log_bytes;
             let fits = must_go
                 || (is_alone || COPIES_PER_WRITE * (needed_bytes + bytes) <= room_bytes)
+                    && fits_log
                     && self.budget.check(Work::Append, needed_bytes + bytes).is_ok();
             needed_bytes += if fits { bytes } else { 0 };
             fits

@@ -17,7 +17,7 @@ use instar_env::thread;
 use parking_lot::Mutex;
 use redb::StorageBackend;
 
-use super::file_system::{self, PAGE_BYTES, is_full};
+use super::file_system::{self, is_full};
 use super::unused::{DataFile, Unused};
 use super::volume::WHOLE_RESERVE;
 use super::{DiskBudget, Work, signed};
@@ -166,10 +166,10 @@ impl StorageBackend for BudgetedFile {
     }
 
     /// A state file may be left longer than redb asks (`keeps_space`). When redb next opens the file, it
-    /// treats the excess as free pages.
+    /// treats the excess as free pages. Even a sparse file is not shortened, because its end may occupy space.
     fn set_len(&self, mut len: u64) -> io::Result<()> {
         if self.purpose == Purpose::Essential(DataFile::State) && self.budget.keeps_space() {
-            len = len.max(self.unused.lock().file.bytes()? / PAGE_BYTES * PAGE_BYTES);
+            len = len.max(self.file.len()?);
         }
         self.run(len..len, &|| self.file.set_len(len))
     }

@@ -5,6 +5,7 @@
 //! - The *reserve* is space on each volume that is kept for work that must not fail: deletes, compactions,
 //!   checkpoints and restarts.
 //! - The *room* is the available space beyond the reserve. Writes that add data may use only the room.
+//! - The log's *spare* space is free space inside the log file that only the log uses, beside the reserve.
 //! - A *margin* is the unit of the thresholds: 4 MiB, or less on a small volume
 //!   (`limits::DISK_MARGIN_BYTES`).
 //!
@@ -25,15 +26,17 @@ mod space;
 mod unused;
 mod volume;
 
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::{fs, io};
 
 pub use self::file_system::free_bytes;
+use self::file_system::is_full;
 pub(crate) use self::file_system::occupied_bytes;
 pub use self::files::{Purpose, ScratchFile};
 pub(crate) use self::pins::{Pin, Pins};
@@ -71,6 +74,7 @@ struct Inner {
     waiting_writes: AtomicU64,
     /// The size of all `ScratchFile`s.
     scratch_bytes: AtomicU64,
+    log_spare_bytes: AtomicU64,
 }
 
 /// The measurements of the volume with the least room.
@@ -131,16 +135,12 @@ impl DiskBudget {
         let available = volume.limit.load(Relaxed) - self.charged_bytes();
         let available = if self.has_waiting_writes() { available.min(0) } else { available };
         let tombstones = signed(volume.tombstone_bytes.load(Relaxed));
-        let log_only = signed(self.kept_by_files()[DataFile::Log as usize]);
-        Space { available, tombstones, log_only, margin: signed(volume.margin) }
+        Space { available, tombstones, margin: signed(volume.margin) }
     }
 
-    /// By `DataFile`, the unused bytes that the other file cannot have, because their volume loses holes.
-    fn kept_by_files(&self) -> [u64; 2] {
-        match &self.0.volumes[..] {
-            [only] if only.loses_holes => self.measured(DataFile::Log).files.map(|it| it.unused),
-            _ => [0; 2],
-        }
+    /// Whether the log and the state must each keep their unused parts, because a hole would lose its space.
+    pub(crate) fn loses_holes(&self) -> bool {
+        matches!(&self.0.volumes[..], [only] if only.loses_holes)
     }
 
     fn volume(&self, file: DataFile) -> Option<&Volume> {
@@ -176,11 +176,36 @@ impl DiskBudget {
         self.volume(file).map_or(UNLIMITED_BYTES, room)
     }
 
-    /// The room for entries that the log keeps only for followers or the archive. Where holes lose space, the
-    /// log can reuse its own free segments for them, but not the state's free pages.
-    pub fn retention_room_bytes(&self) -> u64 {
-        let [state_bytes, log_bytes] = self.kept_by_files();
-        self.room_for(DataFile::Log).saturating_sub(state_bytes) + log_bytes
+    /// The room into which the log can grow without a loss. The state's free pages do not count if a part of
+    /// them would be lost on the way to the log, to the file system or to another program.
+    pub fn log_room_bytes(&self) -> u64 {
+        let is_kept = self.loses_holes() || self.0.volumes.len() == 1 && self.keeps_space();
+        let kept = if is_kept { self.file_space(DataFile::State).unused } else { 0 };
+        self.room_for(DataFile::Log).saturating_sub(kept)
+    }
+
+    /// Whether the state or the log has less than a margin of room. The member then checkpoints and purges early.
+    pub fn is_low(&self) -> bool {
+        self.room_bytes().min(self.log_room_bytes()) < self.margin_bytes()
+    }
+
+    pub fn log_spare_bytes(&self) -> u64 {
+        self.0.log_spare_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn set_log_spare_bytes(&self, bytes: u64) {
+        self.0.log_spare_bytes.store(bytes, Relaxed);
+    }
+
+    /// Gives disk space to the first `bytes` of the log file, if there is room for them.
+    pub(crate) fn allocate_log(&self, bytes: u64) -> io::Result<()> {
+        let log = self.volume(DataFile::Log).and_then(|volume| volume.file(DataFile::Log));
+        let Some(log) = log.filter(|_| self.log_room_bytes() >= bytes) else { return Ok(()) };
+        match log.lock().file.allocate(0..bytes) {
+            // Each segment then gets its space when it is first written.
+            Err(error) if is_full(&error) || error.kind() == ErrorKind::Unsupported => Ok(()),
+            allocated => allocated,
+        }
     }
 
     pub fn level(&self, file: DataFile) -> Level {

@@ -21,8 +21,6 @@ pub(super) struct Space {
     pub available: i64,
     /// An estimate of the space that deleting every key would take, because each delete adds a tombstone.
     pub tombstones: i64,
-    /// The part of `available` that the log can reuse, but that the state could take only at a loss.
-    pub log_only: i64,
     /// See `limits::DISK_MARGIN_BYTES`.
     pub margin: i64,
 }
@@ -65,7 +63,7 @@ impl Space {
     /// The bytes that `work` may still take. Negative if that much must be freed first.
     pub fn usable(&self, work: Work) -> i64 {
         let kept = match work {
-            Work::AddData => self.reserve() + self.log_only,
+            Work::AddData => self.reserve(),
             Work::Append => self.reserve() - self.fixed_reserve() / 2,
             Work::CompleteQuorum => self.margin,
             Work::Recover => self.margin / 4,
@@ -91,16 +89,9 @@ mod tests {
 
     /// The function is linear between multiples of a quarter of the margin, so these cover all its cases.
     fn all_spaces() -> impl Iterator<Item = Space> {
-        let with = |available, log_only| {
-            (0..=4 * MARGIN).map(move |tombstones| Space {
-                available,
-                tombstones,
-                log_only,
-                margin: MARGIN,
-            })
-        };
-        (-MARGIN..=10 * MARGIN)
-            .flat_map(move |available| with(available, 0).chain(with(available, 3 * MARGIN)))
+        (-MARGIN..=10 * MARGIN).flat_map(|available| {
+            (0..=4 * MARGIN).map(move |tombstones| Space { available, tombstones, margin: MARGIN })
+        })
     }
 
     #[test]
@@ -117,7 +108,7 @@ mod tests {
         for space in all_spaces() {
             assert_eq!(
                 space.level() >= Level::Full,
-                space.available - space.log_only <= space.reserve(),
+                space.available <= space.reserve(),
                 "{space:?}"
             );
         }
@@ -137,7 +128,7 @@ mod tests {
 
     #[test]
     fn deleting_every_key_changes_no_level_and_compacting_makes_room() {
-        let full = Space { available: 5 * MARGIN, tombstones: MARGIN, log_only: 0, margin: MARGIN };
+        let full = Space { available: 5 * MARGIN, tombstones: MARGIN, margin: MARGIN };
         let deleted = Space { available: full.available - full.tombstones, tombstones: 0, ..full };
         let compacted = Space { available: deleted.available + MARGIN, ..deleted };
         assert_eq!(

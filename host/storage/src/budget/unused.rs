@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use instar_env::file::Allocation;
 
-use super::file_system::is_full;
+use super::file_system::{PAGE_BYTES, is_full};
 
 /// The two files that a member cannot do without.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(super) struct Unused {
     pub file: Box<dyn Allocation>,
     /// The end of each part, by its start. Some are holes already.
     parts: BTreeMap<u64, u64>,
-    /// The parts before this offset have not been released.
+    /// Nothing before this offset has been released.
     released_from: u64,
     /// The length of the file when the list was made, and an upper bound on the bytes that hold data now.
     length: u64,
@@ -85,13 +85,17 @@ impl Unused {
     }
 
     /// Returns up to about `wanted_bytes` to the file system. The parts at the end of the file go first,
-    /// because they would be reused last.
+    /// because they would be reused last. A large part goes in pieces, because another program may take whatever
+    /// the caller does not use at once.
     pub fn release(&mut self, wanted_bytes: u64) -> io::Result<u64> {
         let (before, mut freed) = (self.file.bytes()?, 0);
         while self.can_release
             && freed < wanted_bytes
             && let Some((&start, &end)) = self.parts.range(..self.released_from).next_back()
         {
+            let end = end.min(self.released_from);
+            let start =
+                start.max(end.saturating_sub(wanted_bytes - freed) / PAGE_BYTES * PAGE_BYTES);
             match self.file.punch_hole(start..end) {
                 Err(error) if error.kind() == ErrorKind::Unsupported => self.can_release = false,
                 // Punching a hole can itself need a block, for file system metadata.

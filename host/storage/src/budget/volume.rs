@@ -14,7 +14,7 @@ use std::{io, mem};
 use instar_env::{RarePath, tunable};
 use parking_lot::Mutex;
 
-use super::file_system;
+use super::file_system::{self, PAGE_BYTES};
 use super::reserve::{Refill, Reserve};
 use super::space::{UNLIMITED_BYTES, signed};
 use super::unused::{DataFile, FileSpace, Unused};
@@ -31,7 +31,7 @@ pub(super) struct Volume {
     pub directory: PathBuf,
     /// See `limits::DISK_MARGIN_BYTES`.
     pub margin: u64,
-    /// See `file_system::loses_holes`. If so, the log and the state each keep their unused parts.
+    /// See `file_system::loses_holes`.
     pub loses_holes: bool,
     pub tombstone_bytes: AtomicU64,
     /// The value that `DiskBudget::charged_bytes` will have when the available space is used up.
@@ -66,7 +66,9 @@ impl Volume {
     pub fn open(reserve: &Path) -> io::Result<Self> {
         let directory = reserve.parent().unwrap_or(reserve).to_owned();
         let total = file_system::space(&directory)?.map_or(UNLIMITED_BYTES, |it| it.total_bytes);
-        let margin = (total / limits::DISK_MARGIN_DIVISOR).min(tunable!(limits::DISK_MARGIN_BYTES));
+        // In whole pages, because it can be the size of the log's segments.
+        let margin = total.div_ceil(limits::DISK_MARGIN_DIVISOR).next_multiple_of(PAGE_BYTES);
+        let margin = margin.min(tunable!(limits::DISK_MARGIN_BYTES));
         let reserve = Reserve::open(reserve.to_owned(), margin)?;
         Ok(Self {
             loses_holes: file_system::loses_holes(&directory)?,

@@ -13,6 +13,8 @@
 //! - Once the last frame is durable, a marker (the *seal*) is written after it, so that later damage to the
 //!   frame is not mistaken for a torn write. The seal is not synced, and the next frame overwrites it.
 //! - Sectors with acknowledged data are not rewritten until that data is purged.
+//! - The first `limits::LOG_FIXED_SEGMENTS` (the *fixed part*) keep their disk space, and the log stays within
+//!   them while the disk has no room. It then needs no space that another program could take.
 //! - The caller must purge only entries that the durable state (`State::persist`) covers. The log
 //!   cannot check this.
 
@@ -39,7 +41,9 @@ pub use self::batch::LogBatch;
 use self::batch::Meta;
 use self::hamming::CODE_BYTES;
 use self::index::{Gap, Index, Row};
-use self::layout::{Extent, FRAME_HEAD_BYTES, FileHeader, SECTOR_BYTES, frame_bytes};
+use self::layout::{
+    Extent, FILE_HEADER_BYTES, FRAME_HEAD_BYTES, FileHeader, SECTOR_BYTES, frame_bytes,
+};
 use self::record::Record;
 use self::segments::Segments;
 use crate::budget::{DataFile, DiskBudget, Purpose};
@@ -130,7 +134,8 @@ impl Log {
         opener: &FileOpener,
         budget: DiskBudget,
     ) -> Result<(Self, LogState), StorageError> {
-        Self::open_with_segments(directory, opener, budget, tunable!(limits::LOG_SEGMENT_BYTES))
+        let segment_bytes = tunable!(limits::LOG_SEGMENT_BYTES).min(budget.margin_bytes());
+        Self::open_with_segments(directory, opener, budget, segment_bytes)
     }
 
     /// Like `open`, with the segment size for a new log, which must be a multiple of the sector
@@ -168,6 +173,7 @@ impl Log {
             corrected_bits: recovered.corrected_bits,
             last_write_time: Duration::ZERO,
         };
+        log.budget.allocate_log(log.fixed_end()).map_err(failed)?;
         log.report_unused();
         let state = log.state();
         Ok((log, state))
@@ -218,7 +224,9 @@ impl Log {
         let mut payload_bytes = batch.records().map(|record| record.bytes()).sum::<usize>();
         let with_seal = |payload_bytes| frame_bytes(payload_bytes + CODE_BYTES) + SECTOR_BYTES;
         self.mean_frame_bytes = (15 * self.mean_frame_bytes + payload_bytes as u64) / 16;
-        if !self.segments.has_room(with_seal(payload_bytes)) {
+        let must_move = self.budget.log_room_bytes() == 0
+            && self.segments.can_move_before(self.fixed_end(), with_seal(payload_bytes));
+        if must_move || !self.segments.has_room(with_seal(payload_bytes)) {
             self.encode_start(&mut frame);
             payload_bytes += frame.len() - FRAME_HEAD_BYTES;
             self.begin_segment(with_seal(payload_bytes))?;
@@ -298,8 +306,25 @@ impl Log {
         Ok(())
     }
 
+    /// The offset at which the fixed part ends.
+    fn fixed_end(&self) -> u64 {
+        let segment_bytes = self.header.segment_bytes.min(self.budget.margin_bytes());
+        FILE_HEADER_BYTES + limits::LOG_FIXED_SEGMENTS * segment_bytes
+    }
+
+    /// The offset up to which the log keeps its free segments for itself.
+    fn kept_end(&self) -> u64 {
+        self.fixed_end().max(if self.budget.loses_holes() { self.segments.end() } else { 0 })
+    }
+
     fn report_unused(&self) {
-        self.budget.set_unused(DataFile::Log, self.segments.end(), self.segments.unused());
+        let length = self.segments.end().max(self.kept_end());
+        self.budget.set_unused(DataFile::Log, length, self.segments.unused_from(self.kept_end()));
+        self.report_spare();
+    }
+
+    fn report_spare(&self) {
+        self.budget.set_log_spare_bytes(self.segments.spare_before(self.kept_end()));
     }
 
     /// Appends a segment to the file. Its header is written only after its zeros are durable, so a
@@ -309,8 +334,10 @@ impl Log {
         let file = &self.shared.file;
         let extent = self.segments.behind_end(self.header.segment_bytes, frame_bytes);
         let mut offset = extent.offset;
-        if self.mean_frame_bytes >= limits::LOG_UNFILLED_FRAME_BYTES
-            || self.budget.room_for(DataFile::Log) < extent.bytes
+        let is_allocated = extent.end() <= self.fixed_end().min(file.len().map_err(failed)?);
+        if !is_allocated
+            && (self.mean_frame_bytes >= limits::LOG_UNFILLED_FRAME_BYTES
+                || self.budget.log_room_bytes() < extent.bytes)
         {
             // A hole reads as zeros too, and takes space only as frames are written.
             file.set_len(extent.offset).map_err(failed)?;
@@ -346,6 +373,7 @@ impl Log {
         if let Some((last, _)) = batch.entries.last() {
             assert_eq!(index.last_index(), Some(*last), "the log does not end with its last batch");
         }
+        self.report_spare();
         let Some((through, _)) = batch.purge_through else { return Ok(()) };
         index.purge(through);
         drop(index);

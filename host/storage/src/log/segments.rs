@@ -43,9 +43,25 @@ impl Segments {
         self.end
     }
 
-    /// The parts of the free segments that recovery does not need. Recovery needs the head of every segment.
-    pub fn unused(&self) -> Vec<Range<u64>> {
-        self.free.iter().map(|extent| extent.offset + SECTOR_BYTES..extent.end()).collect()
+    /// The free segments from this offset on, without their heads, which recovery needs.
+    pub fn unused_from(&self, offset: u64) -> Vec<Range<u64>> {
+        let free = self.free.iter().filter(|extent| extent.offset >= offset);
+        free.map(|extent| extent.offset + SECTOR_BYTES..extent.end()).collect()
+    }
+
+    /// The bytes before this offset that new frames can use, including those behind the last segment.
+    pub fn spare_before(&self, offset: u64) -> u64 {
+        let rest = self.live.back().map(|last| (last.extent, last.extent.end() - self.position));
+        let parts = self.free.iter().map(|extent| (*extent, extent.bytes)).chain(rest);
+        let parts = parts.filter(|(extent, _)| extent.offset < offset);
+        parts.map(|(_, bytes)| bytes).sum::<u64>() + offset.saturating_sub(self.end)
+    }
+
+    /// Whether the current segment starts at or after this offset, and a free one before it fits the frame.
+    pub fn can_move_before(&self, offset: u64, frame_bytes: u64) -> bool {
+        let fits = |free: &Extent| free.offset < offset && free.bytes >= SECTOR_BYTES + frame_bytes;
+        self.live.back().is_some_and(|last| last.extent.offset >= offset)
+            && self.free.iter().any(fits)
     }
 
     /// Whether the current segment has room for a frame of this size.

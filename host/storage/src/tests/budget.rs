@@ -286,6 +286,31 @@ fn old_view_pins_what_was_removed_after_it() {
 }
 
 #[test]
+fn fixed_part_of_the_log_keeps_its_space() {
+    const SEGMENT: u64 = 1 << 16;
+    const FIXED: u64 = crate::limits::LOG_FIXED_SEGMENTS * SEGMENT;
+    let (directory, budget) = directory_with_budget();
+    let open =
+        || Log::open_with_segments(directory.path(), &unsynced_files(), budget.clone(), SEGMENT);
+    let occupied = || occupied_bytes(&directory.path().join(LOG)).unwrap();
+    let (mut log, _) = open().unwrap();
+    assert!(occupied() >= FIXED && budget.log_spare_bytes() == FIXED);
+    // One entry for each segment. A log of such large frames otherwise grows by holes.
+    for index in 0..40 {
+        let entries = vec![(index, Bytes::from(vec![1; 40_000]))];
+        log.write(&LogBatch { entries, ..LogBatch::default() }).unwrap();
+    }
+    assert_eq!(budget.log_spare_bytes(), 0);
+    let purge = LogBatch { purge_through: Some((39, Bytes::new())), ..LogBatch::default() };
+    log.write(&purge).unwrap();
+    assert!(budget.release_all());
+    assert!(occupied() >= FIXED + 40_000 && budget.log_spare_bytes() == FIXED);
+    drop(log);
+    assert_eq!(open().unwrap().1.purged, purge.purge_through);
+    assert_eq!(budget.log_spare_bytes(), FIXED);
+}
+
+#[test]
 fn log_is_recovered_after_its_unused_pages_were_released() {
     let (directory, budget) = directory_with_budget();
     let open =
@@ -310,5 +335,5 @@ fn log_is_recovered_after_its_unused_pages_were_released() {
         }
         assert!(log.reader().read(0..u64::MAX, usize::MAX).unwrap() == entries, "at {index}");
     }
-    assert!(occupied_bytes(&directory.path().join(LOG)).unwrap() < MIB / 2);
+    assert!(occupied_bytes(&directory.path().join(LOG)).unwrap() < MIB * 2 / 3);
 }

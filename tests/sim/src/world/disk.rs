@@ -84,8 +84,12 @@ impl Stored {
 
 impl MemberDisk {
     pub(super) fn open(&self, path: &Path) -> io::Result<Box<dyn SimulatedFile>> {
+        Ok(Box::new(self.handle(path)?))
+    }
+
+    fn handle(&self, path: &Path) -> io::Result<Handle> {
         let kind = if path.ends_with("log.wal") { DataFile::Log } else { DataFile::State };
-        Ok(Box::new(Handle { stored: self.stored(path)?, kind }))
+        Ok(Handle { stored: self.stored(path)?, kind })
     }
 
     pub(super) fn sync(&self, file: &File) -> io::Result<()> {
@@ -94,7 +98,7 @@ impl MemberDisk {
     }
 
     pub(super) fn allocation(&self, path: &Path) -> io::Result<Box<dyn Allocation>> {
-        Ok(Box::new(Handle { stored: self.stored(path)?, kind: DataFile::State }))
+        Ok(Box::new(self.handle(path)?))
     }
 
     /// Lets another program take all free space.
@@ -277,7 +281,13 @@ impl Allocation for Handle {
 
     fn allocate(&self, range: Range<u64>) -> io::Result<()> {
         self.check_alive()?;
-        self.occupy(range)
+        self.occupy(range.clone())?;
+        // The reserve's files stay empty, because nothing reads them.
+        if self.kind == DataFile::Log && self.length()? < range.end {
+            heap::uncounted(|| self.stored.content.set_len(range.end))?;
+            self.stored.real.set_len(range.end)?;
+        }
+        Ok(())
     }
 
     fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {

@@ -14,10 +14,11 @@ use tests::needs_instar;
 use tests::volume::{FileSystem, Volume};
 use tests::wait::{eventually, until};
 
-use super::way_out::delete_on_a_large_condition;
+use super::way_out::{delete_on_a_large_condition, recovers_beside_a_filler};
 use super::{
     cannot_mount, delete_and_compact, is_refusal, put_batch, put_until_refused, random, start,
 };
+use crate::metrics::metric;
 
 /// etcd preallocates 128 MB for its log.
 const VOLUME_MIB: u64 = 200;
@@ -55,11 +56,12 @@ async fn on(ctx: TestContext, file_system: FileSystem) -> Result<Verdict> {
     ensure!(matches!(writes_into_the_reserve(&ctx).await?, Verdict::Passed));
     ensure!(matches!(loses_no_space(&ctx).await?, Verdict::Passed));
     ensure!(matches!(keeps_freed_space(&ctx).await?, Verdict::Passed));
+    ensure!(matches!(recovers_beside_a_filler(&ctx).await?, Verdict::Passed));
     ensure!(matches!(defragments_into_free_pages(&ctx, file_system).await?, Verdict::Passed));
     random::run(&ctx, None, [1, 3][(ctx.seed % 2) as usize]).await
 }
 
-pub async fn reserve_gives_space_to_the_log(ctx: TestContext) -> Result<Verdict> {
+pub async fn reserve_serves_the_state_and_the_log_needs_none(ctx: TestContext) -> Result<Verdict> {
     writes_into_the_reserve(&ctx).await
 }
 
@@ -69,9 +71,20 @@ async fn writes_into_the_reserve(ctx: &TestContext) -> Result<Verdict> {
     let (member, client) = (&cluster.members[0], cluster.client(0));
     let files = || anyhow::Ok(fs::read_dir(member.data_directory.join(RESERVE))?.count());
     until("the reserve is complete", async || Ok(files()? == RESERVE_FILES)).await?;
+    let log = member.data_directory.join("member/log.wal");
+    let log_bytes = fs::metadata(&log)?.len();
     volumes[0].fill()?;
-    until("a request succeeds with space from the reserve", async || {
+    until("the member finds its disk full", async || {
+        Ok(metric(&member.address, "instar_disk_room_bytes").await? <= 0.0)
+    })
+    .await?;
+    // More than the log and the reserve can hold together.
+    for _ in 0..20 {
         client.kv.clone().txn(delete_on_a_large_condition()).await?;
+    }
+    ensure!(fs::metadata(&log)?.len() == log_bytes, "the log has grown on a full disk");
+    until("the state takes space from the reserve", async || {
+        client.delete_range(prefix("absent")).await?;
         Ok(files()? < RESERVE_FILES)
     })
     .await?;

@@ -1,10 +1,10 @@
 //! The ways out of a full disk need nothing that the full disk blocks.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::join_all;
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
-use tests::client::{Client, put_op};
+use tests::client::{Client, prefix, put_op};
 use tests::cluster::Shape;
 use tests::needs_instar;
 use tests::wait::eventually;
@@ -42,6 +42,43 @@ pub async fn large_conditional_deletes_leave_the_way_out(ctx: TestContext) -> Re
     delete_and_compact(&client, "0/").await?;
     member.retry_until_ok(async || client.put("k", "v").await).await?;
     ensure!(!member.log().contains("the reserve is used up"));
+    Ok(Verdict::Passed)
+}
+
+pub async fn way_out_stays_open_while_another_program_fills(ctx: TestContext) -> Result<Verdict> {
+    recovers_beside_a_filler(&ctx).await
+}
+
+/// The other program takes all space that the member releases, even for a moment. Whatever the member lost
+/// in one round would be missing in the next.
+pub async fn recovers_beside_a_filler(ctx: &TestContext) -> Result<Verdict> {
+    const ROUNDS: usize = 5;
+    const BATCHES: u64 = 100;
+    needs_instar!(ctx);
+    let Some((cluster, volumes)) = start(ctx, &[96]).await? else { return cannot_mount() };
+    let (member, client) = (&cluster.members[0], cluster.client(0));
+    for number in 0..BATCHES {
+        put_batch(&client, number).await?;
+    }
+    let filler = volumes[0].keep_filling()?;
+    let mut taken = Vec::new();
+    for round in 0..ROUNDS {
+        taken.push(put_until_refused(&client).await?);
+        join_all((0..2).map(|_| delete_on_large_conditions(cluster.client(0), 8))).await;
+        client.delete_range(prefix("0/")).await?;
+        delete_and_compact(&client, "1/").await?;
+        for number in 0..BATCHES / 2 {
+            let put = member.retry_until_ok(async || put_batch(&client, number).await).await;
+            put.with_context(|| format!("round {round}, batch {number}"))?;
+        }
+        ensure!(!member.log().contains("the reserve is used up"), "in round {round}");
+    }
+    filler.stop()?;
+    ctx.note(format!("the rounds took {taken:?} batches"));
+    // The first round competed with the other program for the free space. Any round can end early, before
+    // the member has found all of its free pages.
+    let last = taken[ROUNDS - 2].max(taken[ROUNDS - 1]);
+    ensure!(last >= taken[1] * 3 / 4, "the member has lost space: {taken:?}");
     Ok(Verdict::Passed)
 }
 
