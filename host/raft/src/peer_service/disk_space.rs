@@ -125,8 +125,9 @@ fn check(arrival: &Arrival, log: &LogStore, status: &MemberStatus) -> Result<(),
         // A cluster without room accepts only writes that add no data, and may need this member to commit
         // them.
         0 if bytes <= limits::DISK_SMALL_WRITE_BYTES => (Work::Recover, bytes),
-        // The log does not count, because it is purged as the state grows.
-        0 if is_awaited => (Work::CompleteQuorum, state_bytes),
+        // No later delete can commit before these entries. The log does not count, because it is purged as the
+        // state grows.
+        0 if is_awaited => (Work::Recover, state_bytes),
         _ => (Work::Append, state_bytes + log_bytes),
     };
     // On failure, report how much space the operator must free to restore the whole reserve as well.

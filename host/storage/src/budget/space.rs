@@ -33,9 +33,7 @@ pub enum Work {
     AddData,
     /// Appending entries to the log, whether or not they add data. This may use half of the fixed reserve.
     Append,
-    /// Appending entries that a cluster without room cannot commit without this follower.
-    CompleteQuorum,
-    /// Appending small entries, such as deletes, in a cluster without room, or receiving a snapshot.
+    /// Receiving a snapshot, or appending entries that a cluster without room needs in order to free space.
     Recover,
 }
 
@@ -65,7 +63,6 @@ impl Space {
         let kept = match work {
             Work::AddData => self.reserve(),
             Work::Append => self.reserve() - self.fixed_reserve() / 2,
-            Work::CompleteQuorum => self.margin,
             Work::Recover => self.margin / 4,
         };
         self.available - kept
@@ -97,7 +94,7 @@ mod tests {
     #[test]
     fn work_that_frees_space_is_refused_last_and_no_work_takes_the_last_byte() {
         for space in all_spaces() {
-            let order = [Work::AddData, Work::Append, Work::CompleteQuorum, Work::Recover];
+            let order = [Work::AddData, Work::Append, Work::Recover];
             assert!(order.map(|work| space.usable(work)).is_sorted(), "{space:?}");
             assert!(space.usable(Work::Recover) < space.available, "{space:?}");
         }
