@@ -3,14 +3,16 @@
 //! New writes reuse the pages that compaction frees. A defragmentation copies all data, so it pays only for space
 //! that stays unused: after the data has shrunk, or where a few live values keep mostly empty blocks allocated. It
 //! runs only if it frees at least half as much as it copies, which bounds the extra writes. If other programs are
-//! about to fill the disk, the file keeps its space for the member's own writes.
+//! about to fill the disk, the file keeps its space for the member's own writes. On a full disk, the member first
+//! frees a little space, to see whether another program takes it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use instar_env::thread::spawn_blocking;
 use instar_env::tick;
-use instar_storage::{StateFormat, View, Views};
+use instar_storage::{DiskBudget, StateFormat, View, Views};
 
 use super::Node;
 use super::defragment::Pace;
@@ -22,22 +24,29 @@ const SAMPLES: usize = 15;
 /// Space is kept if the data grows into it within this many samples: two of Kubernetes' compaction
 /// intervals.
 const HORIZON_SAMPLES: u64 = 600;
-/// The pause after a defragmentation that failed or could not start.
+/// The pause after a defragmentation that failed or could not start, and between two probes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Runs on the Raft runtime until it shuts down.
 pub async fn run(node: Arc<Node>, views: Views) {
     let mut policy = Policy::default();
+    let mut next_probe = Instant::now();
     loop {
         tick::sleep(SAMPLE_INTERVAL).await;
         let sample = Sample::of(&views.latest());
         let is_busy = node.status.service.out_of_service().is_some()
-            || node.status.budget.keeps_space()
             || node.defragmenting.try_lock().is_err();
         if is_busy {
             policy.needed_bytes.clear();
         } else if policy.is_due(&sample) {
             policy.needed_bytes.clear();
+            if node.status.budget.keeps_space() {
+                if Instant::now() >= next_probe {
+                    next_probe = Instant::now() + RETRY_INTERVAL;
+                    probe(node.status.budget.clone()).await;
+                }
+                continue;
+            }
             let Sample { file_bytes, needed_bytes, .. } = sample;
             tracing::info!(file_bytes, needed_bytes, "starting an automatic defragmentation");
             match node.defragment_at(Pace::Half).await {
@@ -54,6 +63,19 @@ pub async fn run(node: Arc<Node>, views: Views) {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
             }
+        }
+    }
+}
+
+async fn probe(budget: DiskBudget) {
+    let probed = spawn_blocking(move || budget.probe_for_other_programs()).await;
+    match probed.unwrap_or_else(|error| Err(error.into())) {
+        Ok(()) => tracing::info!(
+            "postponing the automatic defragmentation, because another program might take the space \
+             that it frees; `instarctl defrag` frees that space at once"
+        ),
+        Err(error) => {
+            tracing::warn!(%error, "cannot free space for an automatic defragmentation; retrying later");
         }
     }
 }

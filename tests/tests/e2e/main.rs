@@ -237,6 +237,8 @@ const CASES: &[Case] = &tests::cases![
     full_disks::member_with_little_room_sends_a_snapshot_slowly: slow,
     full_disks::slow_backup_ends_at_the_bound_of_the_quota: slow,
     full_disks::way_out_stays_open_while_another_program_fills: slow,
+    full_disks::automatic_defragmentation_frees_only_space_that_no_program_takes: slow,
+    full_disks::largest_puts_resume_after_a_compaction: slow,
     full_disks::on_ext4: slow,
     full_disks::on_ext4_as_a_user: slow,
     full_disks::on_xfs: slow,

@@ -50,7 +50,8 @@ pub fn of_member(address: &str, metrics: &str, db_size: i64) -> Option<Finding> 
     Some(if room <= 0 {
         Finding::Problem(
             text,
-            "free up space, or delete keys and compact: the member then recovers by itself",
+            "free up space, or, unless the full disk is that of --wal-dir, delete keys and compact: the \
+             member then recovers by itself",
         )
     } else if value("instar_disk_lacks_reserve") == Some(1) {
         Finding::Problem(

@@ -67,8 +67,9 @@ struct Inner {
     stored_bytes: AtomicU64,
     /// The bytes freed in the state since the process started, by deleting or repacking rows.
     freed_bytes: AtomicU64,
-    /// Whether work was refused since the state last looked for its free pages.
-    has_refused_work: AtomicBool,
+    /// Whether work was refused, or space was freed on a tight disk, since the state last looked for its free
+    /// pages.
+    needs_free_pages: AtomicBool,
     pins: Pins,
     is_running: AtomicBool,
     waiting_writes: AtomicU64,
@@ -227,11 +228,19 @@ impl DiskBudget {
         self.room_bytes() < self.tight_bytes()
     }
 
-    /// Whether the state file must not shrink. That is so on a nearly full volume that other programs share,
-    /// because they would take the space that the file gives up.
+    /// Whether the state file must not shrink, because another program might take the space.
     pub fn keeps_space(&self) -> bool {
-        let Measured { is_shared, free, .. } = self.measured(DataFile::State);
-        is_shared && free < self.tight_bytes()
+        self.measured(DataFile::State).is_contested(self.margin_bytes())
+    }
+
+    /// Frees a margin, unless other programs are known to share the volume. If none takes that space,
+    /// `keeps_space` becomes false.
+    pub fn probe_for_other_programs(&self) -> io::Result<()> {
+        if self.measured(DataFile::State).is_shared {
+            Ok(())
+        } else {
+            self.make_room(self.margin_bytes())
+        }
     }
 
     /// False if the reserve's files occupy no space, as on ZFS, and so keep nothing from other programs.
@@ -257,7 +266,7 @@ impl DiskBudget {
             drop(self.measure_one(volume));
         }
         let Ok(missing_bytes @ 1..) = u64::try_from(missing()) else { return Ok(()) };
-        self.0.has_refused_work.store(true, Relaxed);
+        self.0.needs_free_pages.store(true, Relaxed);
         Err(NoSpace { directory: volume.directory.clone(), missing_bytes })
     }
 
@@ -324,12 +333,12 @@ impl DiskBudget {
         self.0.freed_bytes.load(Relaxed)
     }
 
-    pub(crate) fn has_refused_work(&self) -> bool {
-        self.0.has_refused_work.load(Relaxed)
+    pub(crate) fn needs_free_pages(&self) -> bool {
+        self.level(DataFile::State) >= Level::Low || self.0.needs_free_pages.load(Relaxed)
     }
 
-    pub(crate) fn forget_refused_work(&self) {
-        self.0.has_refused_work.store(false, Relaxed);
+    pub(crate) fn note_search(&self) {
+        self.0.needs_free_pages.store(false, Relaxed);
     }
 
     /// The space of a file without the parts that are known to be unused. 0 in an unlimited budget.
@@ -360,6 +369,8 @@ impl DiskBudget {
 
     pub(crate) fn note_freed(&self, bytes: u64) {
         self.0.freed_bytes.fetch_add(bytes, Relaxed);
+        // A large write can be refused long before the level is low, also by another member.
+        self.0.needs_free_pages.fetch_or(bytes > 0 && self.is_tight(), Relaxed);
     }
 
     pub(crate) fn set_tombstone_bytes(&self, bytes: u64) {

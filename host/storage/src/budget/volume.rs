@@ -62,6 +62,16 @@ pub(super) struct Measured {
     pub is_shared: bool,
 }
 
+impl Measured {
+    /// Whether another program might take any space that the member gives up. On a volume without free space,
+    /// such a program cannot be seen, because its files cannot grow.
+    pub fn is_contested(&self, margin: u64) -> bool {
+        let least_free =
+            if self.is_shared { limits::DISK_TIGHT_MARGINS * margin } else { margin / 4 };
+        self.total > 0 && self.free < least_free
+    }
+}
+
 impl Volume {
     pub fn open(reserve: &Path) -> io::Result<Self> {
         let directory = reserve.parent().unwrap_or(reserve).to_owned();
@@ -111,14 +121,16 @@ impl Volume {
 
     /// Resizes the reserve's files, as far as the free space allows. One margin of the reserve is left as
     /// plain free space, for small files and file system metadata.
-    pub fn refill(&self, Measured { total, free, .. }: Measured) -> io::Result<()> {
+    pub fn refill(&self, measured: Measured) -> io::Result<()> {
+        let Measured { total, free, .. } = measured;
         let reserve = &mut self.spare.lock().reserve;
         let fixed = (limits::DISK_RESERVE_MARGINS - 1) * self.margin;
         let whole = fixed + self.tombstone_bytes.load(Relaxed);
         let is_nearly_full =
             free.saturating_add(reserve.bytes()) <= (total / VOLUME_DIVISOR).max(2 * whole);
         let wanted = if is_nearly_full { whole } else { fixed };
-        reserve.refill(wanted, free.saturating_sub(self.margin / 2))
+        let kept = if measured.is_contested(self.margin) { reserve.bytes() } else { 0 };
+        reserve.refill(wanted.max(kept), free.saturating_sub(self.margin / 2))
     }
 
     /// Returns some space to the file system: unused parts of the log or the state, or else one file of the

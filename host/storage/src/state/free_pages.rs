@@ -27,7 +27,7 @@ use super::State;
 use super::database::failed;
 use super::pages::VerifiedFile;
 use crate::StorageError;
-use crate::budget::{DataFile, Level};
+use crate::budget::DataFile;
 
 const PAUSE_FACTOR: u32 = 8;
 const DISK_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -51,7 +51,7 @@ impl State {
 
     pub(super) fn needs_search(&self) -> bool {
         let budget = &self.budget;
-        (budget.level(DataFile::State) >= Level::Low || budget.has_refused_work())
+        budget.needs_free_pages()
             && !budget.has_waiting_writes()
             && self.failure().is_none()
             && !self.knows_free_pages()
@@ -98,7 +98,7 @@ impl State {
             state.budget.set_unused(DataFile::State, end, parts);
             Ok(())
         })?;
-        self.budget.forget_refused_work();
+        self.budget.note_search();
         self.budget.measure();
         self.last_search = Some(Search {
             changed_bytes: self.changed_bytes(),

@@ -64,13 +64,13 @@ impl State {
 
     /// Whether a checkpoint would add to the disk's room, even if nothing was committed.
     pub fn has_pages_to_free(&self) -> bool {
-        let is_low = self.budget.level(DataFile::State) >= Level::Low;
+        let is_needed = self.budget.needs_free_pages();
         match self.unlisted_bytes() {
             _ if self.failure().is_some() => false,
             _ if self.needs_search() && !self.is_at_checkpoint => true,
             Some(0) => false,
-            Some(bytes) => is_low || bytes >= limits::REWRITTEN_BYTES,
-            None => is_low,
+            Some(bytes) => is_needed || bytes >= limits::REWRITTEN_BYTES,
+            None => is_needed,
         }
     }
 

@@ -117,6 +117,36 @@ async fn keeps_freed_space(ctx: &TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
+/// The member has filled the volume itself, so it cannot see whether another program is waiting for space.
+pub async fn automatic_defragmentation_frees_only_space_that_no_program_takes(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    needs_instar!(ctx);
+    for has_filler in [true, false] {
+        let Some((mut cluster, volumes)) = start(&ctx, &[96]).await? else { return cannot_mount() };
+        let client = cluster.client(0);
+        let member = &mut cluster.members[0];
+        let batches = put_until_refused(&client).await?;
+        volumes[0].fill()?;
+        let filler = has_filler.then(|| volumes[0].keep_filling()).transpose()?;
+        client.delete_range(prefix("0/")).await?;
+        delete_and_compact(&client, "1/").await?;
+        let Some(filler) = filler else {
+            member.wait_logged("finished the automatic defragmentation").await?;
+            until("the space is free", async || Ok(volumes[0].free_bytes()? > 48 << 20)).await?;
+            continue;
+        };
+        member.wait_logged("postponing the automatic defragmentation").await?;
+        until("the other program takes the probe", async || Ok(volumes[0].free_bytes()? == 0))
+            .await?;
+        for number in 0..batches * 2 / 3 {
+            member.retry_until_ok(async || put_batch(&client, number).await).await?;
+        }
+        filler.stop()?;
+    }
+    Ok(Verdict::Passed)
+}
+
 /// The log and the state compete for the volume in each round. On Btrfs, a hole in either loses space.
 async fn loses_no_space(ctx: &TestContext) -> Result<Verdict> {
     const ROUNDS: usize = 4;

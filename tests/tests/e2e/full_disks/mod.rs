@@ -22,13 +22,15 @@ use tests::wait::until;
 use tonic::{Code, Status};
 
 pub use self::file_systems::{
+    automatic_defragmentation_frees_only_space_that_no_program_takes,
     freed_space_is_kept_from_another_program, member_without_inodes_for_its_reserve_takes_writes,
     on_btrfs, on_ext4, on_ext4_as_a_user, on_xfs, reserve_serves_the_state_and_the_log_needs_none,
     reserve_without_space_is_reported,
 };
 pub use self::random::{random_one_member, random_three_members, small_follower_keeps_its_reserve};
 pub use self::way_out::{
-    large_conditional_deletes_leave_the_way_out, member_with_little_room_sends_a_snapshot_slowly,
+    large_conditional_deletes_leave_the_way_out, largest_puts_resume_after_a_compaction,
+    member_with_little_room_sends_a_snapshot_slowly,
     store_of_long_keys_has_room_after_one_compaction,
     way_out_stays_open_while_another_program_fills,
 };

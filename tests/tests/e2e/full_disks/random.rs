@@ -3,6 +3,9 @@
 //! No member may exit, no acknowledged write may be lost, and deleting and compacting must bring writes back.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -16,7 +19,7 @@ use tests::cluster::{Cluster, Shape};
 use tests::condition::Condition;
 use tests::ctl::Ctl;
 use tests::needs_instar;
-use tests::volume::Volume;
+use tests::volume::{Filler, Volume};
 use tests::wait::{Wait, eventually};
 use tokio::task::JoinSet;
 use tonic::Streaming;
@@ -92,23 +95,34 @@ pub async fn run(
     for _ in 0..ROUNDS * ctx.scale {
         let shape = fixed_shape.unwrap_or(*SHAPES.choose(&mut random).context("no shapes")?);
         let clients = Vec::from_iter((0..members).map(|at| cluster.client(at)));
-        let mut writers =
-            JoinSet::from_iter((0..WRITERS).map(|it| write(clients.clone(), it, shape)));
+        let written_bytes = Arc::new(AtomicUsize::new(0));
+        let mut writers = JoinSet::from_iter(
+            (0..WRITERS).map(|it| write(clients.clone(), it, shape, written_bytes.clone())),
+        );
         let mut acknowledged = BTreeMap::new();
         let mut backups = Vec::new();
+        let filled = if random.random_ratio(2, 3) { &volumes[..] } else { &[] };
+        let fill_from_bytes = random.random_range(12..28) << 20;
+        let start_fillers = || filled.iter().map(Volume::keep_filling).collect::<Result<Vec<_>>>();
+        let mut fillers = Vec::new();
         while !writers.is_empty() {
             tokio::time::sleep(Duration::from_millis(random.random_range(0..400))).await;
+            if fillers.is_empty() && written_bytes.load(Relaxed) >= fill_from_bytes {
+                fillers = start_fillers()?;
+            }
             let work = *ALL_WORK.choose(&mut random).context("no work")?;
             backups.extend(begin(work, &mut cluster, &mut random).await?);
-            while let Some(written) = writers.try_join_next() {
-                acknowledged.extend(written??);
+            while let Some(keys) = writers.try_join_next() {
+                acknowledged.extend(keys??);
             }
         }
         ctx.note(format!("{sizes:?} MiB took {} values of {} bytes", acknowledged.len(), shape.0));
         ensure!(acknowledged.len() * shape.0 > 2 << 20, "too little was written");
         cluster.shape_all(Shape::default())?;
-        let filled = if random.random() { &volumes[..] } else { &[] };
-        let fillers = filled.iter().map(Volume::keep_filling).collect::<Result<Vec<_>>>()?;
+        let has_competed = !fillers.is_empty();
+        if !has_competed {
+            fillers = start_fillers()?;
+        }
         eventually("no write is lost", async || check(&cluster, &acknowledged, shape.0).await)
             .await?;
         eventually("the keys are deleted", async || delete_and_compact(&cluster).await).await?;
@@ -118,6 +132,14 @@ pub async fn run(
             Ok(())
         })
         .await?;
+        if has_competed {
+            // A member that was behind has lost its room to the other program, so only a majority recovers.
+            eventually("writes resume", async || {
+                Ok(leader(&cluster).await?.put("after", "").await?)
+            })
+            .await?;
+            stop_and_free(std::mem::take(&mut fillers), filled)?;
+        }
         for member in &cluster.members {
             let client = member.client();
             // A read first: the member must also recover in an idle cluster.
@@ -126,12 +148,17 @@ pub async fn run(
         }
         check_members(&mut cluster)?;
         cluster.wait_equal().await?;
-        for (filler, volume) in fillers.into_iter().zip(filled) {
-            filler.stop()?;
-            volume.free()?;
-        }
+        stop_and_free(fillers, filled)?;
     }
     Ok(Verdict::Passed)
+}
+
+fn stop_and_free(fillers: Vec<Filler>, volumes: &[Volume]) -> Result<()> {
+    for (filler, volume) in fillers.into_iter().zip(volumes) {
+        filler.stop()?;
+        volume.free()?;
+    }
+    Ok(())
 }
 
 /// Writes until it is refused. Returns the seed of the value of each key that was acknowledged.
@@ -139,6 +166,7 @@ async fn write(
     clients: Vec<Client>,
     writer: u64,
     (bytes, count): (usize, u64),
+    written_bytes: Arc<AtomicUsize>,
 ) -> Result<Vec<(String, u64)>> {
     let mut acknowledged = Vec::new();
     let mut at = writer as usize;
@@ -160,6 +188,7 @@ async fn write(
             Ok(_) => {
                 wait = next_response();
                 if !is_overwrite {
+                    written_bytes.fetch_add(bytes * keys.len(), Relaxed);
                     acknowledged.extend(keys);
                 }
             }

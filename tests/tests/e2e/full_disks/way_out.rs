@@ -5,13 +5,15 @@ use futures_util::future::join_all;
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix, put_op};
-use tests::cluster::Shape;
+use tests::cluster::{ClusterSpec, Shape};
 use tests::needs_instar;
+use tests::volume::Volume;
 use tests::wait::eventually;
 
 use super::{
     cannot_mount, delete_and_compact, is_refusal, put_batch, put_until_refused, start, value,
 };
+use crate::metrics::metric;
 
 /// Sends `delete_on_a_large_condition` many times at once. Each may succeed or fail.
 pub async fn delete_on_large_conditions(client: Client, count: u64) {
@@ -79,6 +81,32 @@ pub async fn recovers_beside_a_filler(ctx: &TestContext) -> Result<Verdict> {
     // the member has found all of its free pages.
     let last = taken[ROUNDS - 2].max(taken[ROUNDS - 1]);
     ensure!(last >= taken[1] * 3 / 4, "the member has lost space: {taken:?}");
+    Ok(Verdict::Passed)
+}
+
+/// Such puts are refused while the member still has some room, so its level is not low.
+pub async fn largest_puts_resume_after_a_compaction(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let spec = ClusterSpec::new(ctx.subject, 1, &ctx.directory);
+    let mut cluster =
+        spec.flag("max-request-bytes", 10 << 20).flag("auto-defrag", false).prepare()?;
+    let Ok(_volume) = Volume::mount(&cluster.members[0].data_directory, 110) else {
+        return cannot_mount();
+    };
+    cluster.start_all().await?;
+    let (member, client) = (&cluster.members[0], cluster.client(0));
+    let large = value(0, 2_000_000).repeat(5);
+    for number in 0_u64.. {
+        put_batch(&client, number).await?;
+        if metric(&member.address, "instar_disk_room_bytes").await? < f64::from(12 << 20) {
+            break;
+        }
+    }
+    client.delete_range(prefix("0/")).await?;
+    // The last page of the file stays in use, so the file cannot shrink.
+    client.put("kept", &value(0, 100_000)).await?;
+    delete_and_compact(&client, "1/").await?;
+    member.retry_until_ok(async || client.put("large", &large).await).await?;
     Ok(Verdict::Passed)
 }
 
