@@ -33,6 +33,35 @@ struct Arrival {
     is_resent: bool,
 }
 
+impl Arrival {
+    fn is_committed(&self) -> bool {
+        let previous = previous_index(&self.message);
+        self.message.leader_commit.as_ref().is_some_and(|it| it.index > previous)
+    }
+
+    /// Whether these are entries of a backlog, and the log needs a purge to hold them within its room. A backlog
+    /// can arrive much faster than it is applied. Its large frames can leave half of each segment empty.
+    fn would_grow_log(&self, log: &LogStore, status: &MemberStatus) -> bool {
+        let budget = &status.budget;
+        budget.is_low()
+            && self.is_committed()
+            && !self.message.entries.is_empty()
+            && 2 * self.pending_bytes(log, status)
+                > budget.log_room_bytes() + budget.log_spare_bytes()
+    }
+
+    /// The size of the message, and of the earlier entries that are not applied yet.
+    fn pending_bytes(&self, log: &LogStore, status: &MemberStatus) -> u64 {
+        let previous = previous_index(&self.message);
+        let unapplied =
+            log.bytes_after(status.indices.applied()).saturating_sub(log.bytes_after(previous));
+        let is_queued = log.last_log_id().is_none_or(|last| last.index < previous);
+        self.message.encoded_len() as u64
+            + unapplied
+            + if is_queued { self.queued_bytes } else { 0 }
+    }
+}
+
 /// The room that this member reports to the leader. It is 0 while the member rejects entries, whatever space
 /// is free, so that the leader does not count on this member for new writes. Entries that are in the log but
 /// not applied will still take space in the state.
@@ -75,13 +104,17 @@ fn last_index(message: &pb::AppendRequest) -> u64 {
     previous_index(message).saturating_add(message.entries.len() as u64)
 }
 
-/// Waits up to `limits::DISK_ROOM_WAIT` for the message to fit, because applying and purging earlier entries
-/// may free space.
+/// Waits for the message to fit in the log, and then on the disk, because applying and purging earlier entries
+/// may free space. Each wait takes up to `limits::DISK_ROOM_WAIT`, and only the second can fail.
 async fn admit(
     arrival: Arrival,
     log: LogStore,
     status: Arc<MemberStatus>,
 ) -> Result<pb::AppendRequest, Status> {
+    let purged_by = Instant::now() + limits::DISK_ROOM_WAIT;
+    while arrival.would_grow_log(&log, &status) && Instant::now() < purged_by {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     let mut deadline = None;
     while let Err(error) = check(&arrival, &log, &status) {
         RarePath::EntriesWaitedForSpace.reached();
@@ -109,17 +142,10 @@ fn check(arrival: &Arrival, log: &LogStore, status: &MemberStatus) -> Result<(),
         // Measure again, because the estimate between two measurements counts only entries that put data.
         budget.measure();
     }
-    let is_committed =
-        message.leader_commit.as_ref().is_some_and(|it| it.index > previous_index(message));
-    let replaced = log.bytes_after(previous_index(message));
-    let mut unapplied = log.bytes_after(status.indices.applied()).saturating_sub(replaced);
-    if log.last_log_id().is_none_or(|last| last.index < previous_index(message)) {
-        unapplied += arrival.queued_bytes;
-    }
     // Entries usually arrive before they commit. The quorum needs this member only if they are still
     // uncommitted when the leader sends them again after a refusal.
-    let is_awaited = !is_committed && arrival.is_resent;
-    let state_bytes = bytes + unapplied;
+    let is_awaited = !arrival.is_committed() && arrival.is_resent;
+    let state_bytes = arrival.pending_bytes(log, status);
     let log_bytes = state_bytes.saturating_sub(budget.log_spare_bytes());
     let (work, needed_bytes) = match status.room.bytes() {
         // A cluster without room accepts only writes that add no data, and may need this member to commit

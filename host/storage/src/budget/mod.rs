@@ -177,11 +177,18 @@ impl DiskBudget {
         self.volume(file).map_or(UNLIMITED_BYTES, room)
     }
 
-    /// The room into which the log can grow without a loss. The state's free pages do not count if a part of
-    /// them would be lost on the way to the log, to the file system or to another program.
+    /// The room into which the log can grow without a loss.
     pub fn log_room_bytes(&self) -> u64 {
-        let is_kept = self.loses_holes() || self.0.volumes.len() == 1 && self.keeps_space();
-        let kept = if is_kept { self.file_space(DataFile::State).unused } else { 0 };
+        let free_pages = || self.file_space(DataFile::State).unused;
+        let kept = if self.loses_holes() {
+            // The log could not give back what it takes, so it leaves the last of the room to the state too.
+            free_pages() + self.tight_bytes()
+        } else if self.0.volumes.len() == 1 && self.keeps_space() {
+            // Another program would get a part of them.
+            free_pages()
+        } else {
+            0
+        };
         self.room_for(DataFile::Log).saturating_sub(kept)
     }
 
@@ -201,7 +208,9 @@ impl DiskBudget {
     /// Gives disk space to the first `bytes` of the log file, if there is room for them.
     pub(crate) fn allocate_log(&self, bytes: u64) -> io::Result<()> {
         let log = self.volume(DataFile::Log).and_then(|volume| volume.file(DataFile::Log));
-        let Some(log) = log.filter(|_| self.log_room_bytes() >= bytes) else { return Ok(()) };
+        let Some(log) = log.filter(|_| self.room_for(DataFile::Log) >= bytes) else {
+            return Ok(());
+        };
         match log.lock().file.allocate(0..bytes) {
             // Each segment then gets its space when it is first written.
             Err(error) if is_full(&error) || error.kind() == ErrorKind::Unsupported => Ok(()),
