@@ -92,6 +92,8 @@ pub struct Log {
     /// A moving average over the last frames.
     mean_frame_bytes: u64,
     failure: Option<StorageError>,
+    /// Whether a batch was written since the log was opened.
+    has_written: bool,
     corrected_bits: usize,
     last_write_time: Duration,
 }
@@ -170,10 +172,10 @@ impl Log {
             buffer: Vec::new(),
             mean_frame_bytes: 0,
             failure: None,
+            has_written: false,
             corrected_bits: recovered.corrected_bits,
             last_write_time: Duration::ZERO,
         };
-        log.budget.allocate_log(log.fixed_end()).map_err(failed)?;
         log.report_unused();
         let state = log.state();
         Ok((log, state))
@@ -218,6 +220,10 @@ impl Log {
 
     fn try_write(&mut self, batch: &LogBatch) -> Result<(), StorageError> {
         self.shared.index.lock().check(batch.truncate_from, &batch.entries).map_err(corrupt)?;
+        // Not in `open`, because a start takes any change of the file for the work of another process.
+        if !std::mem::replace(&mut self.has_written, true) {
+            self.budget.allocate_log(self.fixed_end()).map_err(failed)?;
+        }
         let mut frame = std::mem::take(&mut self.buffer);
         frame.clear();
         frame.resize(FRAME_HEAD_BYTES, 0);

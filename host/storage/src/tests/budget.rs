@@ -294,7 +294,9 @@ fn fixed_part_of_the_log_keeps_its_space() {
         || Log::open_with_segments(directory.path(), &unsynced_files(), budget.clone(), SEGMENT);
     let occupied = || occupied_bytes(&directory.path().join(LOG)).unwrap();
     let (mut log, _) = open().unwrap();
-    assert!(occupied() >= FIXED && budget.log_spare_bytes() == FIXED);
+    assert!(occupied() < SEGMENT, "opening has changed the file");
+    log.write(&LogBatch::default()).unwrap();
+    assert!(occupied() >= FIXED && budget.log_spare_bytes() > FIXED - SEGMENT);
     // One entry for each segment. A log of such large frames otherwise grows by holes.
     for index in 0..40 {
         let entries = vec![(index, Bytes::from(vec![1; 40_000]))];

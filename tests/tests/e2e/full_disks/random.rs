@@ -125,13 +125,7 @@ pub async fn run(
         }
         eventually("no write is lost", async || check(&cluster, &acknowledged, shape.0).await)
             .await?;
-        eventually("the keys are deleted", async || delete_and_compact(&cluster).await).await?;
-        eventually("the leases expire", async || {
-            let left = leader(&cluster).await?.range(prefix("leased/")).await?.count;
-            ensure!(left == 0, "{left} keys are left");
-            Ok(())
-        })
-        .await?;
+        delete_all(&cluster).await?;
         if has_competed {
             // A member that was behind has lost its room to the other program, so only a majority recovers.
             eventually("writes resume", async || {
@@ -140,17 +134,33 @@ pub async fn run(
             .await?;
             stop_and_free(std::mem::take(&mut fillers), filled)?;
         }
-        for member in &cluster.members {
-            let client = member.client();
-            // A read first: the member must also recover in an idle cluster.
-            member.retry_until_ok(async || client.get("after").await).await?;
-            member.retry_until_ok(async || client.put("after", "").await).await?;
-        }
+        each_member_serves(&cluster).await?;
         check_members(&mut cluster)?;
         cluster.wait_equal().await?;
         stop_and_free(fillers, filled)?;
     }
     Ok(Verdict::Passed)
+}
+
+async fn delete_all(cluster: &Cluster) -> Result<()> {
+    eventually("the keys are deleted", async || delete_and_compact(cluster).await).await?;
+    eventually("the leases expire", async || {
+        let left = leader(cluster).await?.range(prefix("leased/")).await?.count;
+        ensure!(left == 0, "{left} keys are left");
+        Ok(())
+    })
+    .await?;
+    Ok(())
+}
+
+async fn each_member_serves(cluster: &Cluster) -> Result<()> {
+    for member in &cluster.members {
+        let client = member.client();
+        // A read first: the member must also recover in an idle cluster.
+        member.retry_until_ok(async || client.get("after").await).await?;
+        member.retry_until_ok(async || client.put("after", "").await).await?;
+    }
+    Ok(())
 }
 
 fn stop_and_free(fillers: Vec<Filler>, volumes: &[Volume]) -> Result<()> {
