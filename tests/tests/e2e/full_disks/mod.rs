@@ -256,8 +256,8 @@ async fn stop_follower_and_delete(ctx: TestContext, moves_leader: bool) -> Resul
 
 pub async fn slow_backup_ends_before_the_disk_is_full(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
-    let Some((cluster, _volumes)) = start(&ctx, &[64]).await? else { return cannot_mount() };
-    overwrite_beside_a_backup(&cluster, 4, 64 - 12, NEEDS_SPACE).await
+    let Some((cluster, _volumes)) = start(&ctx, &[72]).await? else { return cannot_mount() };
+    overwrite_beside_a_backup(&cluster, 4, 72 - 12, NEEDS_SPACE).await
 }
 
 pub async fn slow_backup_ends_at_the_bound_of_the_quota(ctx: TestContext) -> Result<Verdict> {
