@@ -53,7 +53,10 @@ pub async fn release_writes_on_a_full_disk(ctx: TestContext) -> Result<Verdict> 
         red.put("/red/jobs/push/red", &job()).await?;
     }
     red.put("/red/jobs/push/other", r#"{"body":""}"#).await?;
-    punch_holes(member, &volume).await?;
+    free_pages(&member.client()).await?;
+    if !release.has_fixed_log() {
+        punch_holes(member, &volume).await?;
+    }
     fill_up(member, &volume).await?;
 
     let client = member.client();
@@ -91,14 +94,17 @@ async fn start(cluster: &mut Cluster) -> Result<()> {
     fixture::log_in(cluster).await
 }
 
-/// Frees pages of the state file, and fills the volume until the member gives their space back.
+async fn free_pages(client: &Client) -> Result<()> {
+    for number in 0..BATCHES {
+        put_batch(client, number).await?;
+    }
+    delete_and_compact(client, "0/").await?;
+    delete_and_compact(client, "1/1").await
+}
+
+/// Fills the volume until the member gives the space of the state file's free pages to its log.
 async fn punch_holes(member: &Member, volume: &Volume) -> Result<()> {
     let client = member.client();
-    for number in 0..BATCHES {
-        put_batch(&client, number).await?;
-    }
-    delete_and_compact(&client, "0/").await?;
-    delete_and_compact(&client, "1/1").await?;
     let state = member.data_directory.join(STATE);
     let mut most_blocks = 0;
     until("the state file has holes", async || {

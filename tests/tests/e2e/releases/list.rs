@@ -28,6 +28,9 @@ pub const TENANTS_EXPECTED: &str = "tenants.json";
 /// And for a member whose disk was full: see `full_disk`.
 pub const FULL_DISK_ARCHIVE: &str = "full-disk.tar.xz";
 pub const FULL_DISK_EXPECTED: &str = "full-disk.json";
+/// And for a member with lease holders, a module's previous version and an export: see `holders`.
+pub const HOLDERS_ARCHIVE: &str = "holders.tar.xz";
+pub const HOLDERS_EXPECTED: &str = "holders.json";
 /// A release's folder is named after this many digits of its commit.
 const FOLDER_DIGITS: usize = 8;
 
@@ -87,6 +90,16 @@ impl Release {
     /// Whether it runs on a full disk, and limits a tenant's rows in modules.
     pub fn has_disk_budget(&self) -> bool {
         self.environment >= Environment::V11
+    }
+
+    /// Whether its log stays within a fixed part on a full disk, and so takes no space from the state.
+    pub fn has_fixed_log(&self) -> bool {
+        self.environment >= Environment::V12
+    }
+
+    /// Whether it records who holds a lease and a module's previous version, and exports keys.
+    pub fn has_holders(&self) -> bool {
+        self.environment >= Environment::V12
     }
 
     /// What the release itself reported about its data.

@@ -2,6 +2,7 @@
 
 mod contents;
 mod full_disk;
+mod holders;
 pub mod list;
 mod probation;
 mod record;
@@ -39,6 +40,7 @@ pub const CASES: &[Case] = &tests::cases![
     probation::probation_history_and_times_of_a_release_are_kept,
     tenancy::tenants_own_tables_and_hidden_rows_of_a_release_are_kept: main,
     full_disk::holes_and_module_limits_of_a_release_are_kept,
+    holders::lease_holders_module_versions_and_export_of_a_release_are_kept,
     releases::values_are_packed_after_finalising: slow,
 ];
 /// Selects `RECORD_CASES`.
@@ -49,6 +51,7 @@ pub const RECORD_CASES: &[Case] = &tests::cases![
     probation::release_writes_its_probation,
     tenancy::release_writes_its_tenants: compiling,
     full_disk::release_writes_on_a_full_disk,
+    holders::release_writes_its_holders,
 ];
 
 /// The prefix and number of the values that each release stores outside redb's leaf pages.
