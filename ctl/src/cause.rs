@@ -86,8 +86,6 @@ causes! {
     TlsRequired ["*to an HTTPS server*"];
     ArchiveEmpty ["*the archive has no objects; check the URL and --cluster"];
     ArchiveGap ["*cannot restore*"];
-    /// The server is too old for version 2 of the module interface.
-    Version1Only ["*it is a core module, and `wasm-tools component new` makes*"];
     Deadline ["*context deadline exceeded"];
     Busy ["etcdserver: too many requests", "raft proposal dropped", "*context canceled",
         "instar: too many large requests at once, try again later"];

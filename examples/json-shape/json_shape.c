@@ -2,10 +2,9 @@
 //
 // The operator grants the module a prefix, and any client can put a shape at `<directory>/.shape`.
 // From then on, a put to any other key in or below that directory is rejected unless its value
-// matches the nearest shape. The module implements only `admit`. `module.h` is generated from
-// wit/module/module.wit.
+// matches the nearest shape. The module implements only `admit`.
 
-#include "module.h"
+#include "instar.h"
 #include "shape.h"
 
 #include <stdlib.h>
@@ -13,12 +12,9 @@
 
 static const char SHAPE_KEY[] = ".shape";
 
-// gRPC status codes.
-enum { INVALID_ARGUMENT = 3, UNIMPLEMENTED = 12 };
-
 void exports_module_describe(module_description_t *ret) {
   module_string_dup(&ret->name, "json-shape");
-  module_string_dup(&ret->version, "0.1.0");
+  module_string_dup(&ret->version, "0.2.0");
   ret->serves = MODULE_SERVED_ADMIT;
 }
 
@@ -74,29 +70,17 @@ static bool is_admitted(const module_put_operation_t *put, error_message *why) {
 }
 
 bool exports_module_admit(module_list_operation_t *operations, module_moment_t *moment,
-                          module_rejection_t *err) {
+                          module_list_string_t *warnings, module_rejection_t *err) {
   (void)moment;
+  *warnings = (module_list_string_t){0};
   for (size_t at = 0; at < operations->len; at++) {
     const module_operation_t *operation = &operations->ptr[at];
     error_message why = {.len = 0};
     if (operation->tag == MODULE_OPERATION_PUT && !is_admitted(&operation->val.put, &why)) {
-      err->code = INVALID_ARGUMENT;
+      err->code = INSTAR_INVALID_ARGUMENT;
       module_string_dup_n(&err->message, why.text, why.len);
       return false;
     }
   }
   return true;
-}
-
-// The WIT world requires these two exports, but `describe` omits them, so they are never called.
-bool exports_module_call(module_string_t *procedure, module_list_u8_t *argument,
-                         module_moment_t *moment, module_list_u8_t *ret, module_rejection_t *err) {
-  (void)procedure, (void)argument, (void)moment, (void)ret;
-  err->code = UNIMPLEMENTED;
-  module_string_dup(&err->message, "there is no procedure to call");
-  return false;
-}
-
-void exports_module_react(module_list_event_t *events, module_moment_t *moment) {
-  (void)events, (void)moment;
 }

@@ -1,6 +1,6 @@
 //! Helpers that interpret a member's [`ServingState`], shared by its peers and by the tools.
 //!
-//! `Unknown` counts as healthy: a member of an earlier release is judged only by whether it responds.
+//! `Unknown` counts as healthy: a member that has reported no state is judged only by whether it responds.
 
 use crate::instar::v1::ServingState;
 

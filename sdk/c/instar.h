@@ -1,4 +1,4 @@
-// The header of a module in C. Including it selects version 2 of the module interface.
+// The header of a module in C.
 //
 // `module.h` declares the host's imports (`instar_module_kv_get` and so on) and the exports. It is
 // generated from the WIT interface into `target/module`. A module defines

@@ -3,7 +3,7 @@
 use instar_build::component;
 
 /// Each package and its directory.
-const MODULES: [(&str, &str); 11] = [
+const MODULES: [(&str, &str); 10] = [
     ("fenced-queue", "examples/fenced-queue"),
     ("prefix-quota", "examples/prefix-quota"),
     ("rate-limit", "examples/rate-limit"),
@@ -13,15 +13,12 @@ const MODULES: [(&str, &str); 11] = [
     ("empty-admit", "tests/modules/empty-admit"),
     ("empty-react", "tests/modules/empty-react"),
     ("hostile-module", "tests/modules/hostile"),
-    ("hostile-module-v1", "tests/modules/hostile/v1"),
     ("probe-module", "tests/modules/probe"),
 ];
 
 fn main() {
-    // Both hostile modules depend on it.
+    // The hostile module depends on it.
     println!("cargo::rerun-if-changed=hostile/tricks");
-    // The one for version 1 generates its bindings.
-    println!("cargo::rerun-if-changed=../../wit/module/module.wit");
     for (package, directory) in MODULES {
         // Do not watch the whole directory: following a README creates build output in it.
         let [source, manifest] = ["src", "Cargo.toml"].map(|it| format!("{directory}/{it}"));

@@ -209,6 +209,24 @@ fn troubleshooting_quotes_existing_messages() {
     expect_none("docs/troubleshooting.md quotes messages that the server lacks", &missing);
 }
 
+/// Only replay needs the rules of earlier environments, so no request or peer may depend on one.
+#[test]
+fn only_crates_that_apply_entries_read_the_rules_of_an_environment() {
+    let readers = ["host/apply/", "host/runtime/", "host/offline/", "host/config/src/earlier/"];
+    let is_product =
+        |it: &Source| ["host/", "ctl/", "console/"].iter().any(|part| it.path.starts_with(part));
+    let reads =
+        |it: &Source| [".rules()", "Ruleset::"].iter().any(|name| it.product_code().contains(name));
+    let is_reader = |it: &Source| readers.iter().any(|folder| it.path.starts_with(folder));
+    let broken = sources()
+        .into_iter()
+        .filter(|it| is_product(it) && !it.is_test() && !is_reader(it) && reads(it));
+    expect_none(
+        "a rule is read outside the path that applies entries",
+        &Vec::from_iter(broken.map(|it| it.path)),
+    );
+}
+
 #[test]
 fn no_import_cycle_includes_a_subfolder() {
     expect_none("import cycles", &imports::cycles(&sources()));

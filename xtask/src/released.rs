@@ -27,11 +27,13 @@ const PROFILE: [&str; 7] = [
 /// The binaries, and the C example, whose component is checked in.
 const FILES: [&str; 3] =
     ["target/debug/instar", "target/debug/instarctl", "examples/json-shape/json-shape.wasm"];
+/// The checked-in module for version 1 of the interface, which every release runs.
+const HOSTILE: &str = "tests/modules/hostile-v1.wasm";
 /// The packages whose build scripts leave components in their `OUT_DIR`.
 const GUESTS: [&str; 2] = ["machines", "modules"];
 /// Components that a release names differently from the tests.
 const RENAMED: [(&str, &str); 2] =
-    [("kv-1.1.wasm", "kv-1.1.0.wasm"), ("hostile-module-v1.wasm", "hostile.wasm")];
+    [("kv-1.1.wasm", "kv-1.1.0.wasm"), ("hostile-v1.wasm", "hostile.wasm")];
 
 /// The release whose commit starts with `wanted`, or the newest one.
 pub fn find(wanted: Option<&str>) -> Result<&'static str, String> {
@@ -117,6 +119,7 @@ fn collect(work: &Path, into: &Path) -> Result<(), String> {
         entries.map(|entry| Ok(entry.map_err(at(directory))?.path())).collect()
     };
     let mut files = FILES.map(|file| work.join(file)).to_vec();
+    files.push(setup::workspace().join(HOSTILE));
     // Each is called PACKAGE-HASH.
     for build in list(&work.join("target/debug/build"))? {
         let name = build.file_name().unwrap_or_default().to_string_lossy();

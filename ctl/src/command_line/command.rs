@@ -16,7 +16,7 @@ pub type Run = fn(Invocation) -> Future;
 pub struct Command {
     pub name: &'static str,
     /// A prefix of the name that, like its own prefixes, selects this command although another name
-    /// has it too. It keeps an abbreviation working that was unique in an earlier release.
+    /// has it too. It keeps an abbreviation working that is unique in etcdctl.
     pub abbreviation: Option<&'static str>,
     /// The arguments shown in the usage line.
     pub arguments: &'static str,

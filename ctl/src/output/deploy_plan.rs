@@ -12,8 +12,6 @@ use crate::go;
 pub fn text(machines: &Machines, digest: &[u8], comparisons: &[(String, ShadowReport)]) -> String {
     let unknown = Component::default();
     let component = machines.component(digest).unwrap_or(&unknown);
-    // Only an environment that keeps the finalised state machine as the fallback reports dry runs.
-    let is_guarded = component.voters.iter().any(|voter| voter.dry_run.is_some());
     let (old, new) = (machines.title(&machines.active), machines.title(digest));
     let mut lines = vec![format!("Plan: replace {old} with {new}")];
     if machines.rolled_back.as_ref().is_some_and(|it| it.machine == digest) {
@@ -32,11 +30,7 @@ pub fn text(machines: &Machines, digest: &[u8], comparisons: &[(String, ShadowRe
             lines.push(format!("warning: member {:x} is left out; it switches when it catches up, or stalls if it cannot", voter.member_id));
         }
     }
-    lines.push(match component.dry_run() {
-        Some(dry_run) => dry_run_text(dry_run),
-        None if is_guarded => "dry run: none was made".to_owned(),
-        None => "dry run: members report what it covers only after `upgrade finalise`".to_owned(),
-    });
+    lines.push(component.dry_run().map_or("dry run: none was made".to_owned(), dry_run_text));
     if comparisons.is_empty() {
         lines.push("differences: not checked".to_owned());
     }
@@ -49,8 +43,7 @@ pub fn text(machines: &Machines, digest: &[u8], comparisons: &[(String, ShadowRe
             None => "trial: no member reports requests during and after the migration".to_owned(),
         });
     }
-    let keeps_previous = is_guarded && machines.on_probation;
-    let target = if keeps_previous { &machines.previous } else { &machines.active };
+    let target = if machines.on_probation { &machines.previous } else { &machines.active };
     lines.push(if target == digest {
         "rollback: this deploy is itself a rollback".to_owned()
     } else {

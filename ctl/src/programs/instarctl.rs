@@ -202,13 +202,13 @@ const UPGRADE: Command =
             Command::new(
                 "status",
                 "",
-                "Shows what each member supports, and whether the upgrade is finalised",
+                "Shows what each member supports, and what the upgrade waits for",
             )
             .run(|invocation| Box::pin(upgrade::status(invocation))),
             Command::new(
                 "finalise",
                 "",
-                "Enables the new binary's features; rollback is then no longer possible",
+                "Starts all steps of the upgrade now; the previous binary can then no longer run",
             )
             .run(|invocation| Box::pin(upgrade::finalise(invocation))),
         ]);

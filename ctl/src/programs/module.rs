@@ -176,7 +176,6 @@ pub const MODULE: Command = Command::new(
         .flags(&[GRANT])
         .run(|invocation| Box::pin(module::put(invocation))),
     Command::new("activate", "<name> [options]", "Activates an uploaded module")
-        .abbreviation("ac")
         .flags(with_settings![
             flag("digest", Kind::Text, "", "component to activate, if several have this name"),
             GRANT,
@@ -222,17 +221,14 @@ pub const MODULE: Command = Command::new(
     Command::new("acknowledge", "<name>", "Clears the record of a module's missed reactions")
         .run(|invocation| Box::pin(module::repair::acknowledge(invocation))),
     Command::new("disable", "<name>", "Disables a module, and keeps its private data")
-        .abbreviation("d")
         .run(|invocation| Box::pin(module::disable(invocation))),
     Command::new("remove", "<name>", "Removes a disabled module and its private data")
-        .abbreviation("r")
         .run(|invocation| Box::pin(module::remove(invocation))),
     Command::new(
         "call",
         "<name> <procedure> [argument]",
         "Calls a module's procedure; the argument can also be read from stdin",
     )
-    .abbreviation("c")
     .flags(&[flag(
         "request-id",
         Kind::Text,

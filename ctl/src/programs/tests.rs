@@ -38,19 +38,8 @@ fn reference_page_is_up_to_date() {
 }
 
 #[test]
-fn released_abbreviations_still_select_their_commands() {
+fn abbreviation_of_etcdctl_selects_its_command() {
     assert_eq!(instarctl::ROOT.find("t").map(|command| command.name), Some("txn"));
-    let module = instarctl::ROOT.find("module").expect("a command");
-    for (short, name) in [
-        ("c", "call"),
-        ("d", "disable"),
-        ("a", "activate"),
-        ("ac", "activate"),
-        ("p", "put"),
-        ("r", "remove"),
-    ] {
-        assert_eq!(module.find(short).map(|command| command.name), Some(name));
-    }
 }
 
 /// A command's own `--key` would take the place of the TLS key.

@@ -442,20 +442,16 @@ pub(crate) async fn require_authenticated<C: IdentityBackend>(
 }
 
 /// Checks the caller of a module's procedure, which the module's permissions then admit or not.
-/// Rejects an unauthenticated client while authentication is on, so that it cannot fill the log.
+/// Rejects an unauthenticated client while authentication is on, so that it cannot fill the log. Rejects
+/// every client in the environment of an earlier release.
 pub(crate) fn check_module_caller<C: ProcedureBackend>(
     service: &Service<C>,
     principal: &Principal,
 ) -> Result<(), Status> {
-    if !service.backend.is_authentication_on()? {
-        return Ok(());
-    }
-    if !service.backend.has_module_permissions()? {
-        check(service, Authority::Active, principal, Right::Administer(true))?;
-    } else if principal.user().is_none() {
+    if service.backend.is_authentication_on()? && principal.user().is_none() {
         check(service, Authority::Active, principal, Right::BeKnown(true))?;
     }
-    Ok(())
+    Ok(service.backend.check_environment()?)
 }
 
 #[cfg(test)]

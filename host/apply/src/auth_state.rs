@@ -181,6 +181,7 @@ mod tests {
                 without_voters: Vec::new(),
                 digest,
                 expected_active,
+                is_upgrade: false,
             }))
         }
     }

@@ -5,8 +5,8 @@
 //! switches machines when it commits their writes.
 //!
 //! A binary rejects a command that it does not know, and diverges from the members that know it. A
-//! new command, or new behaviour of an existing one, therefore needs a value in the environment's
-//! `Rules`, and must not take effect until the cluster has moved to it (`machine::environment`).
+//! new command or field is therefore proposed only once the cluster has moved to an environment that
+//! has it (`machine::environment`). New behaviour of an existing one also needs a value in `Rules`.
 
 use bytes::Bytes;
 use instar_runtime::Rejection;
@@ -14,9 +14,9 @@ use instar_storage::{Overlay, StorageError};
 use proto::instar::log::host_command::Kind;
 
 use super::command::{CommandContext, Failed, unknown_command};
-use super::machine::{commands as machine_commands, environment, schema};
+use super::machine::{commands as machine_commands, environment, schema, upgrade};
 use super::module::{commands as module_commands, missed, removal};
-use super::{auth_state, component_gc, host_table, uploads};
+use super::{auth_state, component_gc, uploads};
 
 /// Executes a host command. A rejected command writes nothing.
 pub fn execute(
@@ -47,6 +47,7 @@ fn try_execute(
         Kind::Rollback(rollback) => machine_commands::roll_back(&rollback, overlay, context),
         Kind::Finalise(finalise) => schema::finalise(&finalise, overlay, context),
         Kind::Settle(settle) => environment::settle(&settle, overlay, context),
+        Kind::RecordUpgrade(progress) => Ok(upgrade::record(&progress, overlay)?),
         Kind::ActivateModule(activate) => module_commands::activate(&activate, overlay, context),
         Kind::ConfigureModule(configure) => module_commands::configure(&configure, overlay),
         Kind::DisableModule(disable) => module_commands::disable(&disable, overlay),
@@ -57,12 +58,7 @@ fn try_execute(
         Kind::RemoveComponentStep(step) => component_gc::execute_step(&step, overlay),
         Kind::PutTokenKey(key) => auth_state::put_token_key(&key, overlay),
         // The history is no row: the `Applier` records it with the membership.
-        Kind::BeginHistory(_) => {
-            if !environment::of(&host_table::slots(overlay)?).rules().records_history {
-                return Err(unknown_command().into());
-            }
-            Ok(())
-        }
+        Kind::BeginHistory(_) => Ok(()),
         // These run guest code, so `dispatch` executes them.
         Kind::MigrateStep(_) | Kind::Repair(_) | Kind::CallModule(_) | Kind::FireTimer(_) => {
             Err(unknown_command().into())

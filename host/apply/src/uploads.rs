@@ -5,12 +5,10 @@ use proto::instar::log as pb;
 
 use super::command::{
     CommandContext, FAILED_PRECONDITION, Failed, INVALID_ARGUMENT, NOT_FOUND, digest_of, reject,
-    unknown_command,
 };
 use super::host_table::{
     blob, blobs, is_whole, remove_component, slots, write_blob, write_chunk, write_ready,
 };
-use super::machine::environment;
 use super::module::commands as module_commands;
 use crate::limits;
 
@@ -96,9 +94,6 @@ fn make_room(
 /// Removes a module's component, unless it is a current or rollback version. Like an eviction, this
 /// takes one entry, so that no activation can come between the check and the removal.
 pub(super) fn discard(discard: &pb::DiscardUpload, overlay: &mut Overlay) -> Result<(), Failed> {
-    if !environment::of(&slots(overlay)?).rules().modules.discards_uploads {
-        return Err(unknown_command().into());
-    }
     let digest = digest_of(&discard.digest)?;
     let is_module = blob(overlay, &digest)?.is_some_and(|blob| blob.for_module);
     let modules = module_commands::module_slots(overlay)?;

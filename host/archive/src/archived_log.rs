@@ -86,7 +86,7 @@ impl ArchivedLog {
         self.chains.values().flatten().chain(&self.damaged)
     }
 
-    /// `None` until a base is uploaded after `upgrade finalise`.
+    /// `None` until a base is uploaded with a history ID.
     pub fn history(&self) -> Option<History> {
         self.objects().filter_map(|object| object.history).last()
     }

@@ -2,16 +2,16 @@
 //!
 //! The crate performs no network I/O and depends on no other part of the server.
 
+mod earlier;
 mod environment;
 pub mod limits;
 pub mod logging;
 pub mod machine_library;
+pub mod release;
 mod settings;
 
-pub use environment::{
-    ARCHITECTURE, Environment, GuestRules, ModuleRules, ReactionPages, Rules, Ruleset, StateFormat,
-    Unsupported, check_support,
-};
+pub use earlier::{GuestRules, ModuleRules, ReactionPages, Rules, Ruleset};
+pub use environment::{ARCHITECTURE, Environment, StateFormat, Unsupported, check_support};
 pub use settings::*;
 
 /// The Wasm custom section whose content replaces the name that a module gives itself.

@@ -16,7 +16,8 @@ const CHANGES: [(&str, &str); 5] = [
 pub const NEWEST: &str = CHANGES[CHANGES.len() - 1].0;
 
 /// What an author does about an old library.
-pub const UPDATE_ADVICE: &str = "run `instarctl machine update` and `instarctl machine deploy` in its project, after `instarctl upgrade finalise`";
+pub const UPDATE_ADVICE: &str =
+    "run `instarctl machine update` and `instarctl machine deploy` in its project";
 
 /// False unless both are versions.
 pub fn is_older(version: &str, other: &str) -> bool {

@@ -3,8 +3,10 @@
 
 use instar_config::limits::{MODULE_FAILURES, MODULE_REQUEST_TABLE_BYTES};
 use instar_config::logging::one_line;
-use instar_config::{Environment, Ruleset, machine_library};
+use instar_config::machine_library;
 use proto::instar::v1 as pb;
+use proto::instar::v1::outdated_component::Kind;
+use proto::instar::v1::upgrade_wait::Reason;
 use proto::{member_label, upload_disagreement};
 
 use crate::load::size;
@@ -22,10 +24,13 @@ pub fn components<E: CheckError>(
     found.extend(start_flags(&members));
     found.extend(settings::retentions(&members));
     found.extend(members.iter().filter_map(foreign_call));
-    let is_upgrading = status.iter().flatten().any(|it| !it.finalised);
+    let outdated = status.iter().flatten().flat_map(|it| it.outdated.clone()).collect::<Vec<_>>();
+    let is_probation_timed = status.iter().flatten().any(|it| it.has_machine_on_probation);
     found.extend(findings("the upgrade", status, upgrade));
     let active = |it: &pb::Machines| {
-        machine(it, &members, is_upgrading).into_iter().chain(life_cycle(it)).collect()
+        let is_outdated = outdated.iter().any(|outdated| outdated.digest == it.active);
+        let machine = machine(it, &members).filter(|_| !is_outdated);
+        machine.into_iter().chain(life_cycle(it, is_probation_timed)).collect()
     };
     found.extend(findings("the state machine", machines, active));
     let each = |listed: &pb::Modules| listed.modules.iter().flat_map(module).collect();
@@ -44,27 +49,16 @@ fn findings<T>(
     }
 }
 
-/// Whether a member that runs 0.3.0 or later made this list. An older one drops all versions.
-pub fn has_versions(members: &[pb::UpgradeMember]) -> bool {
-    members.iter().any(|member| !member.version.is_empty())
-}
-
 /// Different versions are not a problem: they are normal during an upgrade.
 fn versions(members: &[pb::UpgradeMember]) -> Vec<Finding> {
-    if !members.is_empty() && !has_versions(members) {
-        return vec![not_checked(
-            "the members' versions",
-            "the responding member runs Instar 0.1.0",
-        )];
-    }
     let runs = |member: &pb::UpgradeMember| {
-        let binary = match member.version.as_str() {
-            "" => "0.1.0, which reports no commit".to_owned(),
-            version => format!("{version}, commit {}", member.commit),
-        };
-        Finding::Ok(format!("member {} runs Instar {binary}", member_label(member)))
+        let pb::UpgradeMember { version, commit, .. } = member;
+        Finding::Ok(format!(
+            "member {} runs Instar {version}, commit {commit}",
+            member_label(member)
+        ))
     };
-    members.iter().filter(|member| member.reachable).map(runs).collect()
+    members.iter().filter(|member| !member.version.is_empty()).map(runs).collect()
 }
 
 /// Flags that do no harm now, but would at a member's next start.
@@ -104,75 +98,79 @@ fn foreign_call(member: &pb::UpgradeMember) -> Option<Finding> {
 }
 
 fn upgrade(status: &pb::UpgradeStatus) -> Vec<Finding> {
-    let pb::UpgradeStatus { environment, newest, finalised, members, .. } = status;
-    let blocked = members.iter().filter(|member| !member.obstacle.is_empty());
-    let obstacle = |member| format!("member {} {}", member_label(member), member.obstacle);
-    let obstacles: Vec<String> = blocked.map(obstacle).collect();
-    let mut found = vec![match (finalised, obstacles.is_empty()) {
-        (true, _) => Finding::Ok(format!("the upgrade to {environment} is finalised")),
-        (false, true) => Finding::Problem(
-            format!(
-                "the upgrade is ready to finalise: all members have {newest}, and the cluster \
-                 runs in {environment}"
-            ),
-            "run `instarctl upgrade finalise` once you are sure that you will not roll the binary back",
-        ),
-        (false, false) => {
-            Finding::Ok(format!("an upgrade to {newest} is in progress: {}", obstacles.join("; ")))
-        }
+    let pb::UpgradeStatus { environment, members, .. } = status;
+    let mut found = vec![match &status.wait {
+        Some(wait) => waiting(wait),
+        None => Finding::Ok(format!("the upgrade to {environment} is finalised")),
     }];
-    let mut architectures = members.iter().map(|it| &it.architecture).filter(|it| !it.is_empty());
-    let is_portable = Environment::parse(environment).map(Ruleset::of) == Some(Ruleset::Bounded);
-    if !is_portable
-        && let Some(first) = architectures.next()
-        && let Some(other) = architectures.find(|other| *other != first)
-    {
-        found.push(Finding::Problem(
-            format!("members run on both {first} and {other}, and could disagree about a stack overflow"),
-            "replace members until all have one CPU architecture; `instarctl upgrade status` lists them",
-        ));
-    }
+    found.extend(status.outdated.iter().map(outdated));
     let advice = "set the same --machine-upgrades on all members";
     found.extend(upload_disagreement(members).map(|summary| Finding::Problem(summary, advice)));
     found
 }
 
-/// Compares the active state machine with the one that is built into the members' binaries.
-fn machine(
-    machines: &pb::Machines,
-    members: &[pb::UpgradeMember],
-    is_upgrading: bool,
-) -> Option<Finding> {
+/// Other checks report a member that is down, an alarm, and an operator's probation.
+fn waiting(wait: &pb::UpgradeWait) -> Finding {
+    let summary = format!("the upgrade waits for {}", one_line(&wait.detail));
+    match wait.reason() {
+        Reason::Hold => Finding::Problem(
+            summary,
+            "this release's fixes are off until then: finalise once you are sure that you will not \
+             roll the binary back",
+        ),
+        Reason::Space | Reason::Component => {
+            Finding::Problem(summary, "the upgrade goes on by itself once that is resolved")
+        }
+        Reason::Step
+        | Reason::Members
+        | Reason::Alarm
+        | Reason::Delay
+        | Reason::Probation
+        | Reason::Operator => Finding::Ok(summary),
+    }
+}
+
+fn outdated(component: &pb::OutdatedComponent) -> Finding {
+    let advice = match component.kind() {
+        Kind::BuiltInMachine => {
+            "once the cause is resolved, run `instarctl machine deploy --built-in`"
+        }
+        Kind::OtherMachine => {
+            "it lacks the fixes of later versions: for the example 1.1, run `cargo xtask machines` in a \
+             clone, and `instarctl machine deploy` with the new file; otherwise deploy a newer build"
+        }
+        Kind::StandardModule => {
+            "once the cause is resolved, run `instarctl module install` for it, which keeps its data \
+             and settings, and enables it"
+        }
+        Kind::Version1Module => {
+            "while it is enabled, entries that involve any module are not batched: build it with the \
+             current SDK, and run `instarctl module deploy`"
+        }
+    };
+    Finding::Problem(one_line(&component.to_string()).to_string(), advice)
+}
+
+/// Compares a state machine that is built on the library with the members' own.
+fn machine(machines: &pb::Machines, members: &[pb::UpgradeMember]) -> Option<Finding> {
     let active = machines.components.iter().find(|it| it.digest == machines.active)?;
     let pb::Component { name, version, .. } = active;
-    // `machine put --built-in` takes it from whichever member responds, so all must have the same.
+    // Until all members have the new library's interface, none could run the advised build.
     let built_in = members.first().map_or("", |member| &member.built_in_machine);
     let is_shared = members.iter().all(|member| member.built_in_machine == built_in);
-    let is_outdated =
-        name == "kv" && !active.is_own() && machine_library::is_older(version, built_in);
     Some(if is_shared && !active.outdated_library.is_empty() {
         Finding::Problem(
             format!("state machine {name} {version} is {}", one_line(&active.outdated_library)),
             machine_library::UPDATE_ADVICE,
-        )
-    } else if is_shared && is_outdated {
-        Finding::Problem(
-            format!(
-                "state machine kv {version} is active, and all members have kv {built_in} built in"
-            ),
-            if is_upgrading {
-                "run `instarctl machine deploy --built-in` after `instarctl upgrade finalise`"
-            } else {
-                "run `instarctl machine deploy --built-in`"
-            },
         )
     } else {
         Finding::Ok(format!("state machine {name} {version} is active"))
     })
 }
 
-/// The steps of a state machine's life cycle that need an operator.
-fn life_cycle(machines: &pb::Machines) -> Vec<Finding> {
+/// The steps of a state machine's life cycle that need an operator. An upgrade ends a timed probation
+/// by itself.
+fn life_cycle(machines: &pb::Machines, is_probation_timed: bool) -> Vec<Finding> {
     let mut found = Vec::new();
     let active = machines.title(&machines.active);
     let dry_run = machines.component(&machines.active).and_then(pb::Component::dry_run);
@@ -184,7 +182,7 @@ fn life_cycle(machines: &pb::Machines) -> Vec<Finding> {
             ),
             "run `instarctl machine rollback` now, before a member restarts",
         )),
-        None if machines.on_probation => found.push(Finding::Problem(
+        None if machines.on_probation && !is_probation_timed => found.push(Finding::Problem(
             format!("state machine {active} is on probation"),
             "run `instarctl machine finalise` once you trust it, or `machine rollback`; until then \
              each write uses more CPU time",
@@ -254,7 +252,7 @@ fn module(module: &pb::ModuleStatus) -> Vec<Finding> {
             format!(
                 "module {name} has no failure policy: {MODULE_FAILURES} failing requests in a row from any client disable it"
             ),
-            "once the upgrade is finalised, run `instarctl module activate` for it with --on-failure",
+            "run `instarctl module activate` for it with --on-failure",
         ));
     }
     if let Some(missed) = &module.missed_reactions {
@@ -333,14 +331,8 @@ mod tests {
             ..Default::default()
         };
         let ok = |summary: &str| Finding::Ok(summary.to_owned());
-        let members = [member(1, "0.3.0", "0123abcd"), member(2, "", ""), member(3, "", "")];
-        let expected = [
-            ok("member 1 runs Instar 0.3.0, commit 0123abcd"),
-            ok("member 2 runs Instar 0.1.0, which reports no commit"),
-        ];
-        assert_eq!(versions(&members), expected);
-        let old = "the members' versions: not checked (the responding member runs Instar 0.1.0)";
-        assert_eq!(versions(&members[1..]), [Finding::NotChecked(old.to_owned())]);
+        let members = [member(1, "0.7.0", "0123abcd"), member(3, "", "")];
+        assert_eq!(versions(&members), [ok("member 1 runs Instar 0.7.0, commit 0123abcd")]);
         assert_eq!(versions(&[]), []);
     }
 
@@ -363,49 +355,14 @@ mod tests {
     }
 
     #[test]
-    fn finalise_is_suggested_once_all_members_are_ready() {
-        let member = pb::UpgradeMember { architecture: "x86_64".to_owned(), ..Default::default() };
-        let mut status = pb::UpgradeStatus { members: vec![member; 2], ..Default::default() };
-        assert!(problems(upgrade(&status)).starts_with("the upgrade is ready to finalise"));
-        status.members[1].obstacle = "does not respond".to_owned();
-        assert_eq!(problems(upgrade(&status)), "");
-        status.members[1].architecture = "aarch64".to_owned();
-        assert!(problems(upgrade(&status)).contains("both x86_64 and aarch64"));
-        status.environment = Environment::NEWEST.to_string();
-        assert_eq!(problems(upgrade(&status)), "");
-    }
-
-    #[test]
-    fn newer_built_in_machine_is_suggested_only_in_place_of_an_older_release() {
-        let advice = |name: &str, version: &str, built_in: &[&str], is_upgrading| {
-            let (name, version) = (name.to_owned(), version.to_owned());
-            let components = vec![pb::Component { name, version, ..Default::default() }];
-            let member = |version: &&str| pb::UpgradeMember {
-                built_in_machine: (*version).to_owned(),
-                ..Default::default()
-            };
-            let members: Vec<_> = built_in.iter().map(member).collect();
-            let machines = pb::Machines { components, ..Default::default() };
-            match machine(&machines, &members, is_upgrading).expect("a finding") {
-                Finding::Problem(_, advice) => Some(advice),
-                _ => None,
-            }
+    fn upgrade_is_a_problem_only_if_it_needs_an_operator() {
+        let is_problem = |reason: Reason| {
+            let wait = Some(pb::UpgradeWait { reason: reason.into(), detail: "that".to_owned() });
+            problems(upgrade(&pb::UpgradeStatus { wait, ..Default::default() }))
+                == "the upgrade waits for that"
         };
-        for is_upgrading in [false, true] {
-            let advice = advice("kv", "1.0.0", &["1.0.1"], is_upgrading).expect("a problem");
-            assert_eq!(advice.contains("upgrade finalise"), is_upgrading, "{advice}");
-        }
-        let is_suggested =
-            |name, version, built_in: &[&str]| advice(name, version, built_in, false).is_some();
-        assert!(is_suggested("kv", "1.0.0", &["1.0.1", "1.0.1"]));
-        assert!(is_suggested("kv", "1.0.9", &["1.0.10"]));
-        for version in ["1.0.1", "1.1.0", "1.0.0+mine", "1.0.0-rc1", "0.1.0", "1.0", "mine"] {
-            assert!(!is_suggested("kv", version, &["1.0.1"]), "{version}");
-        }
-        assert!(!is_suggested("other", "1.0.0", &["1.0.1"]));
-        for built_in in [&["1.0.1", ""][..], &["1.0.2", "1.0.1"], &[""], &[]] {
-            assert!(!is_suggested("kv", "1.0.0", built_in), "{built_in:?}");
-        }
+        let found = Vec::from_iter(Reason::ALL.into_iter().filter(|reason| is_problem(*reason)));
+        assert_eq!(found, [Reason::Hold, Reason::Space, Reason::Component]);
     }
 
     #[test]

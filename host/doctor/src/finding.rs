@@ -18,14 +18,8 @@ impl CheckError for &str {
     }
 }
 
-const EXPECTED_ERRORS: [&str; 6] = [
-    "permission denied",
-    "user name is empty",
-    "user name not found",
-    "code = Unimplemented",
-    "older release",
-    "upgrade it",
-];
+const EXPECTED_ERRORS: [&str; 4] =
+    ["permission denied", "user name is empty", "user name not found", "code = Unimplemented"];
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Finding {

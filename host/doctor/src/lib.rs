@@ -13,7 +13,7 @@ mod tenants;
 mod zones;
 
 pub use archive::archive;
-pub use components::{components, has_versions};
+pub use components::components;
 pub use disks::disks;
 pub use finding::{CheckError, Finding, failed, not_checked, ranked};
 pub use load::{LOAD_REQUESTS, NO_LOAD_SERVICE, load, member_name, module_bytes, space};

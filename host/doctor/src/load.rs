@@ -6,8 +6,7 @@ use proto::instar::v1::top_request::{By, Sort};
 
 use crate::{CheckError, Finding, failed};
 
-pub const NO_LOAD_SERVICE: &str =
-    "the server does not report its load: it runs etcd or an older release of Instar";
+pub const NO_LOAD_SERVICE: &str = "the server does not report its load: it runs etcd";
 /// The most requests that [`load`] makes.
 pub const LOAD_REQUESTS: u32 = 8;
 /// A cluster is overloaded if requests wait this long on average, and at least one is always waiting.

@@ -199,7 +199,7 @@ pub(crate) fn large_packets(
                     format!("{} bytes arrive, and {} do not", probe.arrived_bytes, probe.lost_bytes)
                 }
                 Outcome::HandshakeLost => "TCP connects, and TLS handshakes hang".to_owned(),
-                Outcome::Unfinished | Outcome::Arrived | Outcome::Unsupported => continue,
+                Outcome::Unfinished | Outcome::Arrived => continue,
             };
             if let (Some(from), Some(to)) = (name_of(from.member_id), name_of(probe.member_id)) {
                 let mut pair = [from, to];

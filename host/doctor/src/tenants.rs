@@ -51,16 +51,6 @@ pub fn tenants(
         "grant each tenant's role to a user; if the role was deleted, run `instarctl tenant delete \
          --keep-keys` and `tenant create`",
     ));
-    if !listed.limits_modules {
-        let with_module = |it: &pb::Tenant| {
-            Some(format!("{} ({})", it.name, modules_of_tenant(it, modules).next()?.name))
-        };
-        found.extend(problem(
-            "tenants can call a module whose private rows can fill the store",
-            listed.tenants.iter().filter_map(with_module),
-            "upgrade the members, and run `instarctl upgrade finalise`",
-        ));
-    }
     if found.is_empty() {
         let summary = format!(
             "all tenants ({}) are within their limits, and the limits together fit in the quota",
@@ -135,7 +125,6 @@ pub fn tenants_overlap(
 pub fn tenants_unreported(listed: &pb::ListTenantsResponse) -> Option<Finding> {
     let why = match &listed.unreported_members[..] {
         _ if listed.tenants.is_empty() => return None,
-        _ if !listed.has_status => "the member runs an older release".to_owned(),
         [] => return None,
         members => format!("no report from {}", members.join(", ")),
     };

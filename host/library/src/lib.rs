@@ -1,5 +1,21 @@
 //! The standard modules, which `instarctl module install` and the web console upload. `build.rs`
-//! builds them from `modules/`.
+//! builds them from `modules/`. Also the digests by which an upgrade recognises the components of
+//! earlier releases.
+
+pub mod instance;
+
+/// One line per component: its digest, its name, and where it comes from.
+const RELEASED: &str = include_str!("../released.txt");
+
+/// The name of the standard module or built-in state machine that a release has built with this digest.
+/// `digest` has the form `sha256:HEX`.
+pub fn released(digest: &str) -> Option<&'static str> {
+    RELEASED.lines().find_map(|line| line.strip_prefix(digest)?.split_whitespace().next())
+}
+
+pub fn find(name: &str) -> Option<&'static Shipped> {
+    LIBRARY.iter().find(|shipped| shipped.name == name)
+}
 
 /// A module that is part of this binary.
 pub struct Shipped {

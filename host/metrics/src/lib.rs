@@ -24,6 +24,7 @@ mod store;
 mod tests;
 mod timeline;
 mod totals;
+mod upgrade;
 
 use std::sync::LazyLock;
 
@@ -92,6 +93,7 @@ pub struct Metrics {
     pub watches: store::Watches,
     pub maintenance: store::Maintenance,
     pub archive: archive::Archive,
+    pub upgrade: upgrade::Upgrade,
 
     // Client API.
     pub health: Health,
@@ -243,6 +245,7 @@ impl Metrics {
             watches: store::Watches::new(&mut to),
             maintenance: store::Maintenance::new(&mut to),
             archive: archive::Archive::new(&mut to),
+            upgrade: upgrade::Upgrade::new(&mut to),
             health: Health::new(&mut to),
             scheduler: scheduler::Scheduler::new(&mut to),
             calls: calls::Vectors::new(&mut to),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use instar_apply::host_table;
 use instar_apply::machine::environment;
-use instar_config::logging;
+use instar_config::{Environment, logging};
 use instar_env::tick;
 use instar_raft::history;
 use instar_storage::Views;
@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// Runs on the Raft runtime until the history has an ID.
 pub async fn begin(node: Arc<Node>, views: Views) {
     while node.status.members.applied().history.is_none_or(|history| history.id == 0) {
-        if node.status.leader.leads() && is_recorded(&views) {
+        if node.status.leader.leads() && is_served(&views) {
             let command = history::begin_command(false);
             if let Err(error) = node.own_handle().propose_for_host(command).await {
                 logging::debug!(%error, "the history has not begun yet");
@@ -29,9 +29,9 @@ pub async fn begin(node: Arc<Node>, views: Views) {
     }
 }
 
-/// Whether the cluster's environment records a history. A state that cannot be read is being
-/// repaired, and is read again later.
-fn is_recorded(views: &Views) -> bool {
+/// Whether the cluster has left the environments of earlier releases, some of which have no history. A
+/// state that cannot be read is being repaired, and is read again later.
+fn is_served(views: &Views) -> bool {
     let slots = host_table::slots(&*views.latest());
-    slots.is_ok_and(|slots| environment::of(&slots).rules().records_history)
+    slots.is_ok_and(|slots| environment::of(&slots) >= Environment::PREVIOUS)
 }

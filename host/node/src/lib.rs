@@ -32,6 +32,7 @@ pub mod start_flags;
 #[cfg(test)]
 mod tests;
 pub mod upgrade;
+pub mod upload;
 pub mod watch;
 
 use std::io;
@@ -76,7 +77,7 @@ pub struct NodeOptions {
     pub raft: RaftOptions,
     /// Entries that take longer than this to apply are logged.
     pub slow_apply: Duration,
-    pub about: upgrade::About,
+    pub upgrade: upgrade::Settings,
 }
 
 /// A running member: consensus, the apply thread and the background tasks.
@@ -123,8 +124,8 @@ impl Node {
         let handles = shared.handles.clone();
         let module_timers = module_timers::ModuleTimers::new(shared, views.clone());
         let first_machine = machines.first().unwrap_or_default();
-        let is_new = upgrade::is_new_cluster(builder.options(), shared, &log_state, &first_machine);
-        let upgrade = Upgrade::start(shared, &views, is_new, options.about);
+        let origin = upgrade::Origin::of(builder.options(), shared, &log_state, &first_machine);
+        let upgrade = Upgrade::start(shared, &views, &machines, origin, options.upgrade);
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
         let outputs = applier.outputs().clone();
         let ApplyOutputs { digests, feed, shadows, upload_views, mounts, waiters, times } = outputs;

@@ -232,3 +232,7 @@ pub const STREAM_MIN_WATCHERS: usize = 16;
 pub const WATCHER_KEYS_BYTES: usize = 256 << 20;
 /// The size of keys and range ends that a stream is always allowed.
 pub const STREAM_MIN_KEYS_BYTES: usize = 4 << 10;
+
+/// The longest probation of a state machine after a restore or `upgrade finalise`, where no delay is
+/// wanted. Live requests still reach the state machine while it can be rolled back.
+pub const SHORT_PROBATION: Duration = Duration::from_secs(10);

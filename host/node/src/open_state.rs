@@ -14,10 +14,6 @@ use instar_storage::{
     DataDir, DataDirError, DiskBudget, REPLACE_MEMBER, State, StorageError, files,
 };
 
-/// The state machine of release 0.5.0, as `cargo xtask machines` builds it there. A state that is taken over
-/// or restored in an older environment begins with it, because members of earlier releases must run it too.
-const FOR_EARLIER_RELEASES: &[u8] = include_bytes!("../kv-1.0.5.wasm");
-
 /// Each message says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
@@ -67,13 +63,8 @@ pub fn open(
         // The directory was restored from a backup, or predates the file with the first state
         // machine.
         None if made_by == [0; 32] || made_by == machine.digest() => {
-            let slots = instar_apply::slots(&*state.view())?;
-            let is_older = !slots.environment.is_empty()
-                && !instar_apply::environment_of(&slots).rules().accepts_interface_3;
-            let first =
-                if is_older && made_by == [0; 32] { FOR_EARLIER_RELEASES } else { BUILT_IN };
-            data.keep_first_machine(first)?;
-            Some(Bytes::from_static(first))
+            data.keep_first_machine(BUILT_IN)?;
+            Some(Bytes::from_static(BUILT_IN))
         }
         None => None,
     };
@@ -127,31 +118,6 @@ mod tests {
         drop(made.expect("a data directory"));
         assert_eq!(start(directory.path()), component_digest(&earlier()));
         assert_eq!(start(directory.path()), component_digest(&earlier()));
-    }
-
-    #[test]
-    fn state_in_an_older_environment_begins_with_a_machine_for_it() {
-        for (environment, expected) in
-            [("instar/10", FOR_EARLIER_RELEASES), ("instar/11", BUILT_IN)]
-        {
-            let directory = tempfile::tempdir().expect("a directory");
-            let data = DataDir::open(directory.path(), IDENTITY).expect("a data directory");
-            let tables = instar_storage::host_table::with_host_tables(&[]);
-            let mut state = State::open(data.files(), &files(), &tables).expect("a state");
-            let slots = proto::instar::log::Slots {
-                environment: environment.to_owned(),
-                ..Default::default()
-            };
-            let mut overlay = state.overlay();
-            instar_apply::host_table::write_slots(&mut overlay, &slots).expect("a row");
-            state.commit(overlay.into_writes(), AppliedState::default()).expect("a commit");
-            state.persist().expect("a disk");
-            drop((state, data));
-            assert_eq!(
-                [start(directory.path()), start(directory.path())],
-                [component_digest(expected); 2]
-            );
-        }
     }
 
     /// Covers directories restored from a backup, and those that predate the stored first state

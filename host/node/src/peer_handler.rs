@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use instar_apply::digests::RecentDigests;
 use instar_apply::slots;
-use instar_config::Environment;
 use instar_raft::read::leadership_check::ReadState;
 use instar_raft::{HandlerError, PeerHandler};
 use instar_runtime::ActiveQuerier;
@@ -68,10 +67,6 @@ impl PeerHandler for NodePeerHandler {
             self.ttl_batches.send(PeerTtlBatch { requests, term, index, reply }).await.ok()?;
             Some(response.await.ok()??.into_pb())
         })
-    }
-
-    fn environment(&self) -> Option<Environment> {
-        Environment::parse(&slots(&*self.views.latest()).ok()?.environment)
     }
 
     fn describe(&self) -> pb::DescribeResponse {

@@ -196,7 +196,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         tokio::spawn(Handover::new(peers.clone(), membership.clone()).run());
         tokio::spawn(super::placement::probe::measure_regularly(peers.clone()));
         let (own, changer) = (local_member(&options), membership.clone());
-        let publisher = Publisher { own, peers, changer, handler, request_timeout };
+        let publisher = Publisher { own, peers, changer, request_timeout };
         tokio::spawn(publisher.run(published.clone()));
         Ok(Arc::new(Consensus::new(leader, membership, drain_sender, published, &options)))
     }

@@ -173,15 +173,12 @@ impl Consensus {
         self.ask_peer(id, limits::PEER_PROBE_TIMEOUT, ping).await.is_ok()
     }
 
-    /// Asks a peer for its status, with a short timeout. `None` if its binary does not report it.
-    pub async fn peer_status(
-        &self,
-        id: u64,
-    ) -> Result<Option<(StatusResponse, ServingState)>, PeerError> {
+    /// Asks a peer for its status, with a short timeout.
+    pub async fn peer_status(&self, id: u64) -> Result<(StatusResponse, ServingState), PeerError> {
         let peers = self.peers.clone();
         let request = async move {
             let (status, probe) = tokio::try_join!(peers.status_of(id), peers.quick_probe(id))?;
-            Ok(status.map(|status| (status, probe.unwrap_or_default().serving())))
+            Ok((status, probe.serving()))
         };
         self.ask_peer(id, limits::PEER_STATUS_TIMEOUT, request).await
     }
@@ -194,15 +191,15 @@ impl Consensus {
         let peers = self.peers.clone();
         let probe = async move { peers.quick_probe(id).await };
         let probe = self.ask_peer(id, limits::PEER_PROBE_TIMEOUT, probe).await;
-        probe.ok().flatten().unwrap_or_default().serving()
+        probe.unwrap_or_default().serving()
     }
 
-    /// Asks a peer for its load, with a timeout. `None` if its binary does not report it.
+    /// Asks a peer for its load, with a timeout.
     pub async fn peer_load(
         &self,
         id: u64,
         request: LoadRequest,
-    ) -> Result<Option<LoadResponse>, PeerError> {
+    ) -> Result<LoadResponse, PeerError> {
         let peers = self.peers.clone();
         self.ask_peer(
             id,

@@ -6,7 +6,6 @@ use std::time::Duration;
 use instar_config::logging;
 use tokio::sync::Notify;
 
-use super::peer_service::PeerHandler;
 use super::reconfigure::changer::MembershipChanger;
 use super::transport::client::Peers;
 use super::types::{Member, MemberAttributes};
@@ -15,38 +14,28 @@ use super::types::{Member, MemberAttributes};
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 /// The retry interval once only attributes that readiness does not wait for are missing.
 const REPUBLISH_INTERVAL: Duration = Duration::from_secs(1);
-const PLACEMENT_REFUSED: &str = "--zone and --leader-priority have no effect until the upgrade is \
-    finalised, because earlier releases would drop them: run `instarctl upgrade finalise`";
 
 pub struct Publisher {
     pub own: MemberAttributes,
     pub peers: Arc<Peers>,
     pub changer: Arc<MembershipChanger>,
-    pub handler: Arc<dyn PeerHandler>,
     pub request_timeout: Duration,
 }
 
 impl Publisher {
-    /// Retries until the membership has this member's attributes. An older leader drops attributes
-    /// that it does not know; a later leader will store them, and readiness does not wait for that.
+    /// Retries until the membership has this member's attributes.
     ///
     /// Notifies `published` once the name, client URLs and data incarnation are stored.
     pub async fn run(self, published: Arc<Notify>) {
         let status = self.peers.status();
         let own_id = self.peers.own_id();
-        let mut has_warned = false;
         loop {
             let leader_id = status.leader.id();
             let applied_index = status.indices.applied();
             let membership = status.members.latest();
-            let environment = self.handler.environment();
             let known = membership.get_node(&own_id).map(Member::attributes);
-            let mut own = self.own.clone();
-            if !environment.is_some_and(|it| it.rules().has_placement) {
-                own.placement = known.map(|it| it.placement.clone()).unwrap_or_default();
-            }
-            if !known.is_some_and(|known| has_identity(known, &own)) {
-                self.send(leader_id, own).await;
+            if !known.is_some_and(|known| has_identity(known, &self.own)) {
+                self.send(leader_id).await;
                 // Both the success of a request and the end of what made it fail show up as one of
                 // these.
                 tokio::select! {
@@ -57,14 +46,10 @@ impl Publisher {
                 continue;
             }
             published.notify_one();
-            let is_refused = environment.is_some() && own.placement != self.own.placement;
-            if is_refused && !std::mem::replace(&mut has_warned, true) {
-                tracing::warn!("{PLACEMENT_REFUSED}");
-            }
             let applied = status.members.applied();
             let applied = applied.stored.get_node(&own_id).map(Member::attributes);
-            if !known.is_some_and(|known| has_rest(known, &own)) {
-                self.send(leader_id, own).await;
+            if !known.is_some_and(|known| has_rest(known, &self.own)) {
+                self.send(leader_id).await;
             } else if applied.is_some_and(|applied| has_rest(applied, &self.own)) {
                 return;
             }
@@ -73,14 +58,14 @@ impl Publisher {
     }
 
     /// Times out, because the leader may change, and this member is not ready until one responds.
-    async fn send(&self, leader_id: Option<u64>, own: MemberAttributes) {
+    async fn send(&self, leader_id: Option<u64>) {
         // Wait until the snapshot is installed: a membership change restarts replication, so the leader would
         // send it again.
         if self.peers.is_installing() {
             return;
         }
         let own_id = self.peers.own_id();
-        let own = Member::new(own);
+        let own = Member::new(self.own.clone());
         let publishing = async {
             match leader_id {
                 Some(leader_id) if leader_id == own_id => {

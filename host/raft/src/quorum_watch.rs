@@ -106,7 +106,7 @@ async fn others_serve(peers: &Peers, membership: &Membership) -> bool {
             peers.timeout_for(id, peers.election_timeout()),
             peers.describe(id),
         );
-        matches!(described.await, Ok(Ok(Some(peer))) if peer.serving() == ServingState::Serving)
+        matches!(described.await, Ok(Ok(peer)) if peer.serving() == ServingState::Serving)
     };
     let answers =
         join_all(membership.voter_ids().filter(|id| *id != peers.own_id()).map(serves)).await;

@@ -38,7 +38,7 @@ use proto::instar::v1::ServingState;
 use self::discovery::discover;
 use self::ephemeral::TemporaryDirectory;
 pub use self::error::ServerError;
-use self::options::{api_settings, new_lessor, node_options, uploads};
+use self::options::{api_settings, new_lessor, node_options};
 use self::ports::Ports;
 use self::raft_thread::{RaftStart, RaftThread};
 pub use self::refusals::Refused;
@@ -177,7 +177,6 @@ fn serve(
     };
     let backends = NodeBackend::for_all_workers(&shared, &config.caches, leases)?;
     let settings = api_settings(config, &identity, build.clone());
-    raft.node().upgrade.set_uploads(uploads(config));
     let server = instar_api::serve(clients, backends, settings)?;
 
     let end = wait_for_exit(raft.node(), &server, config, signals)?;

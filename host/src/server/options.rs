@@ -9,7 +9,7 @@ use instar_net::tls::CertificateFile;
 use instar_node::NodeOptions;
 use instar_node::lease::Lessor;
 use instar_node::start_flags::StartFlags;
-use instar_node::upgrade::About;
+use instar_node::upgrade;
 use instar_raft::{ChangePolicy, PeerConnector, RaftOptions};
 use instar_runtime::Machine;
 use instar_storage::{DataDir, Identity};
@@ -42,7 +42,7 @@ pub(super) fn api_settings(
 }
 
 /// This member's upload policy, as reported to peers.
-pub(super) fn uploads(config: &Config) -> Uploads {
+fn uploads(config: &Config) -> Uploads {
     match (config.machine_upgrades, config.is_loopback_only()) {
         (true, _) => Uploads::Allowed,
         (false, true) => Uploads::Loopback,
@@ -99,15 +99,21 @@ pub(super) fn node_options(
         auto_join: config.auto_join.clone(),
         connector,
     };
-    let start_flags = StartFlags {
+    let upgrade = upgrade::Settings {
+        commit,
+        start_flags: start_flags(config),
+        uploads: uploads(config),
+        auto_finalise_delay: config.auto_finalise_delay,
+        quota_bytes: config.quota_bytes(),
+    };
+    NodeOptions { raft, slow_apply: config.maintenance.slow_apply, upgrade }
+}
+
+fn start_flags(config: &Config) -> StartFlags {
+    StartFlags {
         forces_new_cluster: config.force_new_cluster,
         auto_compaction: config.auto_compaction,
         listed_members: config.auto_join.as_ref().map(|_| config.initial_cluster.members.clone()),
-    };
-    NodeOptions {
-        raft,
-        slow_apply: config.maintenance.slow_apply,
-        about: About { commit, start_flags },
     }
 }
 

@@ -1,6 +1,7 @@
 //! The reasons for which a member refuses to start although its disk works. The messages of
 //! [`JoinError`] begin with etcd's wording.
 
+use instar_config::release::TooOld;
 use instar_config::{Unresolved, Unsupported};
 use thiserror::Error;
 
@@ -79,4 +80,6 @@ pub enum Refused {
          directory, give it its own --initial-advertise-peer-urls"
     )]
     ClusterRuns,
+    #[error("{0}. Nothing was changed")]
+    TooOld(#[from] TooOld),
 }

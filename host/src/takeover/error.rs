@@ -56,7 +56,7 @@ pub enum TakeoverError {
     Join(RepairError),
     #[error(
         "cannot join the members that took over from etcd: they count most of etcd's voters as \
-         learners. An earlier release of Instar therefore took over without a majority, and both \
+         learners. Instar therefore took over without a majority, and both \
          etcd and Instar may have accepted writes; start etcd here again, stop the members that \
          run Instar, and go back to etcd on them (see docs/takeover.md)"
     )]

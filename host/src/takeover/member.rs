@@ -348,8 +348,8 @@ impl<'a> Member<'a> {
         }
         let names: Vec<_> = cluster.members.iter().map(|it| (it.id, &*it.name)).collect();
         check_name_among(self.config, own_id, &names)?;
-        // A voter never becomes a learner again. But an earlier release treats a voter as a learner
-        // if etcd's database missed its promotion, and etcd may then have kept a quorum.
+        // A voter never becomes a learner again. But a member whose files are from before the
+        // promotions takes voters for learners, and etcd may then have kept a quorum.
         let voters = self.replay.etcd.members.voter_ids();
         let demoted = cluster.members.iter().filter(|it| it.is_learner && voters.contains(&it.id));
         if demoted.count() > voters.len() / 2 {

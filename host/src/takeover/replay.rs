@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_apply::{RecoveredState, internal_request};
-use instar_config::{ARCHITECTURE, Caches, Config, Environment};
+use instar_config::{Caches, Config, Environment};
 use instar_etcd::member::{EtcdMember, MemberError, Replayed, Write};
 use instar_node::open_state;
 use instar_runtime::{Entry, Machine, Outcome};
@@ -123,12 +123,7 @@ impl Replay {
     }
 
     fn convert_database(&self, path: &Path, environment: Environment) -> Result<(), TakeoverError> {
-        let architecture = if environment.rules().pins_architecture { ARCHITECTURE } else { "" };
-        let slots = pb::Slots {
-            environment: environment.to_string(),
-            architecture: architecture.to_owned(),
-            ..pb::Slots::default()
-        };
+        let slots = pb::Slots { environment: environment.to_string(), ..pb::Slots::default() };
         let applied_state =
             AppliedState { format: StateFormat::of(environment), ..self.applied_state() };
         let start = (applied_state, with_host_tables(&instar_etcd::backup::tables()));

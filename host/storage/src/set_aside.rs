@@ -12,7 +12,9 @@ use crate::data_dir::{self, IDENTITY, LOG, MEMBER, SET_ASIDE, STATE, ignore_not_
 use crate::file::{if_found, names_in, sync_directory};
 use crate::state::database::peek_applied_state;
 use crate::takeover::can_move;
-use crate::{AppliedState, DataDirError, Identity, Log, StorageError, files, log_link, prepared};
+use crate::{
+    AppliedState, DataDir, DataDirError, Identity, Log, StorageError, files, log_link, prepared,
+};
 
 /// The name of a member's files while they are deleted.
 const DELETED: &str = ".member.deleted";
@@ -114,6 +116,13 @@ impl Remains {
         Self::read(&data_dir.join(MEMBER))
     }
 
+    /// Without the log, which opening may repair. This changes no file.
+    pub fn of_state(data: &DataDir) -> Result<Self, DataDirError> {
+        let peek = |path: &Path| peek_applied_state(path, &files());
+        let applied_state = if_intact(data.files().join(STATE), peek)?;
+        Ok(Self { identity: Some(*data.identity()), applied_state, log: None })
+    }
+
     /// Of the files that were set aside last.
     pub fn of_set_aside(data_dir: &Path) -> Result<Self, DataDirError> {
         let inside = data_dir.join(MEMBER).join(SET_ASIDE);
@@ -205,7 +214,6 @@ impl StorageError {
 mod tests {
     use super::*;
     use crate::takeover::TakeoverDir;
-    use crate::{DataDir, Identity};
 
     fn open(path: &Path, member_id: u64) -> Result<DataDir, DataDirError> {
         DataDir::open(path, Identity { cluster_id: 1, member_id, incarnation: rand::random() })

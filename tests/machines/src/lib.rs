@@ -1,7 +1,6 @@
 //! Compiled state machines for upgrade and rollback tests.
 
 use std::path::Path;
-use std::process::Command;
 use std::{fs, io};
 
 /// The server's built-in state machine.
@@ -13,30 +12,16 @@ pub const KV_1_0_VERSION: &str = "1.0.7";
 pub const KV_1_1: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kv-1.1.wasm"));
 pub const KV_1_1_VERSION: &str = "1.1.7";
 
-/// A checked-in build of the KV state machine against `wit/1/machine.wit`.
+/// A checked-in build of the KV state machine for version 1 of the interface.
 pub const KV_WIT_V1: &[u8] = include_bytes!("../kv-contract-1.wasm");
 
-/// A checked-in build of the KV state machine from when `apply` in `wit/machine.wit` took one entry
+/// A checked-in build of the KV state machine from when `apply` in version 2 took one entry
 /// and returned its outcome. Existing data directories contain such machines.
 pub const ONE_ENTRY_A_CALL: &[u8] = include_bytes!("../kv-one-a-call.wasm");
-
-/// The earlier versions of both schemas, each as the last commit with that version, or its release, builds it.
-const EARLIER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/earlier.tar.gz");
 
 /// Writes this tree's state machines to a directory, as `kv-VERSION.wasm`.
 pub fn write_current(directory: &Path) -> io::Result<()> {
     fs::create_dir_all(directory)?;
     fs::write(directory.join(format!("kv-{KV_1_0_VERSION}.wasm")), KV_1_0)?;
     fs::write(directory.join(format!("kv-{KV_1_1_VERSION}.wasm")), KV_1_1)
-}
-
-/// The same for all earlier versions, which scripts may name.
-pub fn write_earlier(directory: &Path) -> io::Result<()> {
-    let mut tar = Command::new("tar");
-    let status = tar.args(["--touch", "-xzf", EARLIER, "-C"]).arg(directory).status()?;
-    if status.success() {
-        Ok(())
-    } else {
-        Err(io::Error::other(format!("tar exited with {status}")))
-    }
 }

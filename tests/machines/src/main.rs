@@ -8,8 +8,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     let directory: PathBuf = env::args_os().nth(1).ok_or("usage: machines DIRECTORY")?.into();
     machines::write_current(&directory)
         .map_err(|error| format!("{}: {error}", directory.display()))?;
-    machines::write_earlier(&directory)
-        .map_err(|error| format!("cannot unpack the earlier versions with tar: {error}"))?;
     let files = fs::read_dir(&directory)?.map(|entry| entry.map(|entry| entry.path()));
     let mut files = files.collect::<Result<Vec<_>, _>>()?;
     files.sort();

@@ -24,9 +24,7 @@ components! {
     SHARDS = "shards",
     /// `examples/rate-limit`.
     RATE_LIMIT = "rate-limit",
-    /// Misbehaves on demand. This is the only Rust module for version 1 of the interface.
-    HOSTILE = "hostile-module-v1",
-    /// The same, under the same name, for version 2.
+    /// Misbehaves on demand.
     HOSTILE_V2 = "hostile-module",
     /// Runs scripts that use every import: see `probe/src/lib.rs`. Its name is `probe`.
     PROBE = "probe-module",
@@ -37,6 +35,9 @@ components! {
     /// Ignores every change. Its name is `empty-react`.
     EMPTY_REACT = "empty-react",
 }
+
+/// A checked-in build of [`HOSTILE_V2`], under the same name, for version 1 of the interface.
+pub const HOSTILE: &[u8] = include_bytes!("../hostile-v1.wasm");
 
 /// Returns the name and component of a copy of [`HOSTILE`], numbered 0 to 9 so that several
 /// can be active at once. It observes every granted key, and does nothing unless a value triggers

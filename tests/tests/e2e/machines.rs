@@ -21,7 +21,7 @@ use tests::cluster::{Cluster, ClusterSpec};
 use tests::needs_instar;
 use tonic::codegen::tokio_stream;
 
-pub use commands::{each_file_holds_the_version_in_its_name, upgrade_with_instarctl};
+pub use commands::upgrade_with_instarctl;
 pub use schemas::schema_migrates_under_load;
 pub use versions::{
     init_with_twin, missing_machine_stalls_the_member, new_binary_keeps_the_active_machine,

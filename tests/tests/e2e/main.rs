@@ -270,7 +270,6 @@ const CASES: &[Case] = &tests::cases![
     leases::mass_expiry_does_not_stall_puts: alone slow,
     machines::switch_under_load_fails_no_request: main,
     machines::upgrade_with_instarctl,
-    machines::each_file_holds_the_version_in_its_name: slow,
     machines::schema_migrates_under_load: slow,
     machines::new_binary_keeps_the_active_machine,
     machines::missing_machine_stalls_the_member,
@@ -420,7 +419,7 @@ fn main() -> ExitCode {
         () if is_set(takeover::RECORD) => takeover::RECORD_CASES,
         // These need the released binaries, which `cargo xtask compat` builds.
         () if is_set(releases::RECORD) => releases::RECORD_CASES,
-        () if is_set(upgrades::version::RELEASED) => upgrades::CASES,
+        () if is_set(upgrades::version::RELEASED) => upgrades::cases(),
         () => &all,
     };
     tests::case::run(cases, test_support::list_as_skipped)

@@ -1,6 +1,6 @@
 # Takes the branches of the templates that the defaults do not, for `cargo xtask manifests`.
 fullnameOverride: store
-image: {repository: registry.example/instar, tag: "0.7.0"}
+image: {repository: registry.example/instar, tag: "0.8.0"}
 imagePullSecrets: [{name: registry}]
 replicas: 5
 initialClusterState: existing

@@ -115,9 +115,6 @@ async fn wait_for(
         let Some(best) = statuses.iter().max_by_key(|it| (it.index, it.recipients.len())) else {
             return Err(Failure::error("no member has an --archive-url"));
         };
-        if best.recipients.is_empty() {
-            return Err(Failure::error("archive check needs members of Instar 0.4.0 or later"));
-        }
         if best.index >= index {
             return Ok(best.clone());
         }

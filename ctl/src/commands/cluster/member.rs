@@ -2,9 +2,7 @@
 
 use proto::etcdserverpb as pb;
 use proto::instar::v1::AddReplicaRequest;
-use tonic::{Code, Status};
 
-use crate::client::{Client, Retry};
 use crate::command_line::Invocation;
 use crate::commands::kv::get::is_serializable;
 use crate::commands::{connect, rpc};
@@ -32,7 +30,8 @@ pub async fn add(mut invocation: Invocation) -> Result<(), Failure> {
     let (client, output) = connect(&mut invocation).await?;
     let peer_urls = split(&urls)?;
     let response = if is_replica {
-        add_replica(&client, AddReplicaRequest { peer_urls }).await?
+        let request = AddReplicaRequest { peer_urls };
+        rpc!(client, Never, instar_cluster.add_replica(request))?
     } else {
         let request = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner };
         rpc!(client, Never, cluster.member_add(request))?
@@ -43,24 +42,6 @@ pub async fn add(mut invocation: Invocation) -> Result<(), Failure> {
         Format::Simple => write_out(environment.as_bytes()),
         _ => Ok(()),
     }
-}
-
-async fn add_replica(
-    client: &Client,
-    request: AddReplicaRequest,
-) -> Result<pb::MemberAddResponse, Failure> {
-    let unknown = |status: Status| match status.code() {
-        Code::Unimplemented => Status::failed_precondition(
-            "this server has no replicas: upgrade all members, and run `instarctl upgrade finalise`",
-        ),
-        _ => status,
-    };
-    let added = client.call(Retry::Never, |connection| {
-        let mut service = client.instar_cluster(connection);
-        let request = request.clone();
-        async move { service.add_replica(request).await.map_err(unknown) }
-    });
-    added.await
 }
 
 /// Formats the environment variables to start the new member with.

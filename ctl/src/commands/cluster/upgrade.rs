@@ -1,6 +1,6 @@
-//! `upgrade status` and `finalise`: check that all members run the new binary, and end the rollback
-//! window.
+//! `upgrade status` and `finalise`: say what an upgrade waits for, and start its steps now.
 
+use instar_config::logging::one_line;
 use proto::instar::v1 as pb;
 use proto::member_label;
 
@@ -35,7 +35,7 @@ pub async fn finalise(mut invocation: Invocation) -> Result<(), Failure> {
     line(render(&status))
 }
 
-/// A member of an old release reports the cluster as finalised, in the newest environment it knows.
+/// A member of the previous release reports the cluster as finalised, in the newest environment it knows.
 fn warning(status: &pb::UpgradeStatus) -> Option<String> {
     // A member lists its environments from the oldest to the newest.
     let is_newer = |member: &&pb::UpgradeMember| {
@@ -43,9 +43,14 @@ fn warning(status: &pb::UpgradeStatus) -> Option<String> {
     };
     let newer = member_label(status.members.iter().find(is_newer)?);
     Some(format!(
-        "{newer} runs a newer release than the member that answered. Upgrade all members, and then \
-         finalise."
+        "{newer} runs a newer release than the member that answered. Upgrade all members, or ask an \
+         upgraded one."
     ))
+}
+
+/// A member of the previous release says nothing about the steps after `finalise`.
+fn is_complete(status: &pb::UpgradeStatus) -> bool {
+    status.finalised && status.wait.is_none() && warning(status).is_none()
 }
 
 fn renderer(format: Format) -> Result<Renderer, Failure> {
@@ -79,9 +84,11 @@ fn text(status: &pb::UpgradeStatus) -> String {
         };
         lines.push(format!("  {} {state}", member_label(member)));
     }
-    if !finalised && members.iter().all(|member| member.obstacle.is_empty()) {
-        let next = "Next: instarctl upgrade finalise  # after it, the previous binary cannot run this cluster";
-        lines.push(next.to_owned());
+    lines.extend(status.outdated.iter().map(|it| one_line(&it.to_string()).to_string()));
+    match &status.wait {
+        Some(wait) => lines.push(format!("The upgrade waits for {}.", one_line(&wait.detail))),
+        None if is_complete(status) => lines.push("The upgrade is complete.".to_owned()),
+        None => {}
     }
     joined(&lines)
 }
@@ -102,10 +109,22 @@ fn json(status: &pb::UpgradeStatus) -> String {
             .quoted("commit", &member.commit)
             .end()
     };
+    let outdated = |component: &pb::OutdatedComponent| {
+        Object::new()
+            .quoted("name", &component.name)
+            .quoted("version", &component.version)
+            .quoted("reason", &component.reason)
+            .end()
+    };
+    let wait = status.wait.as_ref();
     Object::new()
         .quoted("environment", &status.environment)
         .quoted("newest", &status.newest)
         .raw("finalised", status.finalised)
+        .raw("complete", is_complete(status))
+        .quoted("waits_for", &wait.map(|it| it.reason().label()).unwrap_or_default())
+        .quoted("detail", wait.map_or("", |it| &it.detail))
+        .raw("outdated", array(status.outdated.iter().map(outdated).collect()))
         .quoted("architecture", &status.architecture)
         .raw("members", array(status.members.iter().map(member).collect()))
         .end()

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 
 use instar_doctor::Finding;
 
-use super::finding;
 use crate::go;
 
 /// Each label of `instar_disk_used_bytes`, and its name in the report.
@@ -18,19 +17,14 @@ const HOLDERS: [(&str, &str); 7] = [
     ("etcd_backup", "member/etcd-backup"),
 ];
 
-/// `None` if the member does not know the size of its disk. `db_size` is from its status.
-pub fn of_member(address: &str, metrics: &str, db_size: i64) -> Option<Finding> {
+/// `None` if the member does not know the size of its disk.
+pub fn of_member(address: &str, metrics: &str) -> Option<Finding> {
     let value = |name: &str| -> Option<i64> {
         metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
     };
     let bytes = |name: &str| u64::try_from(value(name)?).ok();
     let free = bytes("instar_disk_free_bytes")?;
-    let (Some(room), Some(reserve)) =
-        (value("instar_disk_room_bytes"), bytes("instar_disk_reserve_bytes"))
-    else {
-        // An earlier release has no budget.
-        return Some(finding::disk_space(address, free, u64::try_from(db_size).unwrap_or(0)));
-    };
+    let (room, reserve) = (value("instar_disk_room_bytes")?, bytes("instar_disk_reserve_bytes")?);
     let used =
         |holder| bytes(&format!("instar_disk_used_bytes{{holder=\"{holder}\"}}")).unwrap_or(0);
     let mut holders = HOLDERS.map(|(holder, name)| (Reverse(used(holder)), name));
@@ -80,7 +74,7 @@ mod tests {
              instar_disk_used_bytes{{holder=\"state\"}} 100\n\
              instar_disk_used_bytes{{holder=\"set_aside\"}} 300\n"
         );
-        of_member("a", &metrics, 0)
+        of_member("a", &metrics)
     }
 
     #[test]
@@ -94,12 +88,8 @@ mod tests {
         let sparse = "instar_disk_free_bytes 9\ninstar_disk_reserve_bytes 1\ninstar_disk_room_bytes 8\n\
                       instar_disk_lacks_reserve 1\n";
         assert!(
-            matches!(of_member("a", sparse, 0), Some(Finding::Problem(text, _)) if text.contains("does not hold"))
+            matches!(of_member("a", sparse), Some(Finding::Problem(text, _)) if text.contains("does not hold"))
         );
-        assert!(of_member("a", "instar_disk_free_bytes -1\n", 0).is_none());
-        assert!(matches!(
-            of_member("a", "instar_disk_free_bytes 9\n", 0),
-            Some(Finding::Problem(..))
-        ));
+        assert!(of_member("a", "instar_disk_free_bytes -1\n").is_none());
     }
 }

@@ -60,7 +60,7 @@ pub async fn ask<'a>(servers: Servers<'_>, address: &'a str) -> Endpoint<'a> {
 }
 
 /// Checks the clock and the free disk space of an endpoint that responds.
-pub async fn check_host(settings: &Settings, address: &str, used: i64) -> Vec<Finding> {
+pub async fn check_host(settings: &Settings, address: &str) -> Vec<Finding> {
     let get = async |path| {
         let response = http_client::get(settings, address, path);
         match tokio::time::timeout(PROBE_TIMEOUT, response).await {
@@ -76,12 +76,11 @@ pub async fn check_host(settings: &Settings, address: &str, used: i64) -> Vec<Fi
         Err(why) => not_checked(&subject, why),
     };
     let subject = format!("the free disk space of {address}");
-    let space =
-        match get("/metrics").await.map(|it| disk_space::of_member(address, it.body(), used)) {
-            Ok(Some(finding)) => finding,
-            Ok(None) => not_checked(&subject, "its metrics do not report it"),
-            Err(why) => not_checked(&subject, why),
-        };
+    let space = match get("/metrics").await.map(|it| disk_space::of_member(address, it.body())) {
+        Ok(Some(finding)) => finding,
+        Ok(None) => not_checked(&subject, "its metrics do not report it"),
+        Err(why) => not_checked(&subject, why),
+    };
     vec![clock, space]
 }
 

@@ -48,11 +48,10 @@ pub fn disk(directory: &Path, took: Duration) -> Finding {
     }
 }
 
-/// Checks free disk space. Defragmenting or receiving a snapshot needs as much space again as the
-/// state uses.
-pub fn disk_space(place: &str, free_bytes: u64, state_bytes: u64) -> Finding {
+/// Checks the free disk space of a directory.
+pub fn disk_space(place: &str, free_bytes: u64) -> Finding {
     let text = format!("{place}: its disk has {} free", go::size(free_bytes));
-    if free_bytes >= state_bytes.saturating_add(FREE_BYTES_MIN) {
+    if free_bytes >= FREE_BYTES_MIN {
         Finding::Ok(text)
     } else {
         Finding::Problem(text, "free up space: a member cannot write when its disk is full")
@@ -145,12 +144,9 @@ mod tests {
 
     #[test]
     fn nearly_full_disk_is_a_problem() {
-        let room = |free_mb: u64, state_mb: u64| {
-            disk_space("a:1", free_mb * 1_000_000, state_mb * 1_000_000)
-        };
-        assert_eq!(room(2_000, 100), Finding::Ok("a:1: its disk has 2.0 GB free".to_owned()));
-        assert!(!is_ok(&room(2_000, 1_900)), "it cannot be defragmented");
-        assert!(!is_ok(&room(300, 0)));
+        let room = |free_mb: u64| disk_space("a:1", free_mb * 1_000_000);
+        assert_eq!(room(2_000), Finding::Ok("a:1: its disk has 2.0 GB free".to_owned()));
+        assert!(!is_ok(&room(300)));
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub fn check(directory: &Path) -> Vec<Finding> {
     };
     let place = directory.display().to_string();
     let space = match instar_storage::free_bytes(directory) {
-        Ok(Some(free)) => finding::disk_space(&place, free, 0),
+        Ok(Some(free)) => finding::disk_space(&place, free),
         Ok(None) => {
             not_checked(&format!("the free space in {place}"), "its file system reports no size")
         }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use instar_config::Environment;
 use instar_doctor::Finding;
 use proto::instar::v1 as pb;
 use tonic::{Code, Response, Status};
@@ -14,13 +15,13 @@ use crate::failure::Failure;
 pub async fn check(clients: &[&Client], timeout: Duration) -> Vec<Finding> {
     let [client, others @ ..] = clients else { return Vec::new() };
     let mut status = upgrade_status(client, timeout).await;
-    // In a mixed cluster, only the newer members report versions.
+    // In a mixed cluster, only the upgraded members say what the upgrade waits for.
     for other in others {
-        if status.as_ref().map_or(true, has_versions) {
+        if status.as_ref().map_or(true, is_of_upgraded_member) {
             break;
         }
         let second = upgrade_status(other, timeout).await;
-        if second.as_ref().is_ok_and(has_versions) {
+        if second.as_ref().is_ok_and(is_of_upgraded_member) {
             status = second;
         }
     }
@@ -48,11 +49,11 @@ async fn upgrade_status(
     status.await
 }
 
-fn has_versions(status: &Option<pb::UpgradeStatus>) -> bool {
-    status.as_ref().is_some_and(|status| instar_doctor::has_versions(&status.members))
+fn is_of_upgraded_member(status: &Option<pb::UpgradeStatus>) -> bool {
+    status.as_ref().is_some_and(|status| status.newest != Environment::PREVIOUS.name())
 }
 
-/// Returns `None` if the server lacks the service, as etcd and older Instar versions do.
+/// Returns `None` if the server lacks the service, as etcd does.
 fn if_served<T>(response: Result<Response<T>, Status>) -> Result<Response<Option<T>>, Status> {
     match response {
         Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),

@@ -157,7 +157,7 @@ async fn check_services(
             serving.push(client);
         }
         found.extend(serves);
-        found.extend(endpoints::check_host(servers.settings, address, status.db_size).await);
+        found.extend(endpoints::check_host(servers.settings, address).await);
         responding.push((*address, status.clone()));
     }
     if serving.is_empty() {

@@ -136,7 +136,7 @@ impl View {
 
 fn unchecked(subject: &str, why: &Failure) -> Finding {
     if why.is_unimplemented() {
-        instar_doctor::not_checked(subject, "the server runs etcd or an older release of Instar")
+        instar_doctor::not_checked(subject, "the server runs etcd")
     } else {
         instar_doctor::failed(subject, why.clone())
     }

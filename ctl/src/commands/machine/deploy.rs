@@ -40,7 +40,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let (timeout, output) = (invocation.duration("command-timeout"), &settings.output);
     let client = Client::connect(&settings, Some(timeout)).await?;
     rpc!(client, Read, machine.list(pb::ListRequest {}))?;
-    let (component, mut comparisons) = tested(&invocation, output, has_tests).await?;
+    let (component, comparisons) = tested(&invocation, output, has_tests).await?;
 
     // A token may have expired during the tests.
     let client = Client::connect(&settings, Some(timeout)).await?;
@@ -56,25 +56,16 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             ask(&invocation, "Finalise it? This cannot be undone.").await?;
         }
     } else {
-        let without_members = invocation.list("without-member");
-        let request =
-            pb::PrepareRequest { digest: digest.clone(), without_members: without_members.clone() };
-        let prepared = match (steps::prepare(&client, output, &request).await, own_rules(&machines))
-        {
-            (Err(failure), Some(own)) if component.is_empty() => return Err(failure.with_hint(own)),
-            (prepared, _) => prepared?,
+        let activated =
+            activate(&invocation, &client, output, &machines, &digest, comparisons).await;
+        machines = match activated {
+            Err(failure) if component.is_empty() => {
+                // An upgrade may have activated the built-in state machine meanwhile.
+                let now = rpc!(client, Read, machine.list(pb::ListRequest {}))?;
+                Some(now).filter(|it| it.active == digest).ok_or(failure)?
+            }
+            activated => activated?,
         };
-        let prepared = steps::wait_for_dry_runs(&client, output, &request, prepared).await?;
-        comparisons.extend(shadow_run(&invocation, &client, output, &digest).await?);
-        say(output, &deploy_plan(&prepared, &digest, &comparisons))?;
-        let question = if finalises { "Activate and finalise it?" } else { "Activate it?" };
-        ask(&invocation, question).await?;
-        let request = pb::ActivateRequest {
-            digest: digest.clone(),
-            expected_active: prepared.active,
-            without_members,
-        };
-        machines = rpc!(client, Never, machine.activate(request))?;
     }
     // After an automatic rollback to it, this confirms that it stays.
     let is_kept = machines.active == digest && machines.automatic_rollback().is_some();
@@ -94,6 +85,36 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         ));
     }
     if is_on_probation { suggest_finalise(output, &digest) } else { Ok(()) }
+}
+
+/// Prepares and shadows an uploaded state machine, prints the plan, and activates it.
+async fn activate(
+    invocation: &Invocation,
+    client: &Client,
+    output: &Output,
+    machines: &pb::Machines,
+    digest: &Bytes,
+    mut comparisons: Vec<Comparison>,
+) -> Result<pb::Machines, Failure> {
+    let without_members = invocation.list("without-member");
+    let request =
+        pb::PrepareRequest { digest: digest.clone(), without_members: without_members.clone() };
+    let prepared = match (steps::prepare(client, output, &request).await, own_rules(machines)) {
+        (Err(failure), Some(own)) if is_built_in(invocation)? => return Err(failure.with_hint(own)),
+        (prepared, _) => prepared?,
+    };
+    let prepared = steps::wait_for_dry_runs(client, output, &request, prepared).await?;
+    comparisons.extend(shadow_run(invocation, client, output, digest).await?);
+    say(output, &deploy_plan(&prepared, digest, &comparisons))?;
+    let question =
+        if invocation.flag("finalise") { "Activate and finalise it?" } else { "Activate it?" };
+    ask(invocation, question).await?;
+    let request = pb::ActivateRequest {
+        digest: digest.clone(),
+        expected_active: prepared.active,
+        without_members,
+    };
+    rpc!(client, Never, machine.activate(request))
 }
 
 /// Returns the component, which is empty for the built-in one.

@@ -3,9 +3,6 @@
 //! Bindings for the WIT interface are generated as `module.h`, and clang compiles all C files of
 //! the directory freestanding: the only C library is the few functions in `sdk/c`. Each file that
 //! ends in `_test.c` is a separate native program.
-//!
-//! A project that includes `instar.h` is built for version 2 of the interface, and any other for
-//! version 1.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,8 +16,7 @@ use crate::commands::support::project::output_of_tests;
 use crate::failure::Failure;
 use crate::output::Format;
 
-const WIT_1: &str = include_str!("../../../../wit/module/module.wit");
-const WIT_2: &str = include_str!("../../../../wit/module/2/module.wit");
+const WIT: &str = include_str!("../../../../wit/module/2/module.wit");
 /// Files that are compiled with every module. They are written under [`BUILD`].
 const LIBRARY: [(&str, &str); 3] = [
     ("include/stdlib.h", include_str!("../../../../sdk/c/include/stdlib.h")),
@@ -30,7 +26,7 @@ const LIBRARY: [(&str, &str); 3] = [
 
 const HEADER: &str = "instar.h";
 const HEADER_SOURCE: &str = "instar.c";
-/// The files that version 2 adds.
+/// The SDK's helpers.
 const SDK: [(&str, &str); 2] = [
     (HEADER, include_str!("../../../../sdk/c/instar.h")),
     (HEADER_SOURCE, include_str!("../../../../sdk/c/instar.c")),
@@ -115,13 +111,16 @@ impl Sources {
         }
     }
 
-    fn is_version_2(&self) -> Result<bool, Failure> {
+    /// Sources without the SDK's header are written for version 1 of the interface, or lack its exports.
+    fn check_header(&self) -> Result<(), Failure> {
         for path in self.module.iter().chain(&self.headers) {
             if self.uses(path, HEADER)? {
-                return Ok(true);
+                return Ok(());
             }
         }
-        Ok(false)
+        Err(Failure::error(format!("no file of this module includes the SDK's {HEADER}")).with_hint(
+            "include it in place of module.h; `instarctl module new --lang c` shows the exports",
+        ))
     }
 
     /// Whether a file includes a header of the SDK. A project's own header of that name hides it.
@@ -143,7 +142,8 @@ fn includes(source: &str, header: &str) -> bool {
 /// Builds the core module and returns its path.
 pub(crate) fn build(sources: &Sources) -> Result<String, Failure> {
     let generated = Path::new(BUILD);
-    let files = glue(sources.is_version_2()?)?;
+    sources.check_header()?;
+    let files = glue()?;
     write(&files)?;
     let names = files.iter().map(|(name, _)| name);
     let compiled = names.filter(|name| name.ends_with(".c") || name.ends_with(".o"));
@@ -169,7 +169,7 @@ pub(crate) fn test(sources: &Sources, format: Format) -> Result<(), Failure> {
         let mut compiler = Command::new("cc");
         compiler.args(["-std=c17", "-g", "-Wall", "-Wextra"]).arg(source).arg("-o").arg(&program);
         if sources.uses(source, TEST_HEADER)? {
-            write(&glue(true)?)?;
+            write(&glue()?)?;
             write(&TEST_HOST)?;
             compiler.args(["-I", BUILD]).args(&sources.module);
             compiler.args([HEADER_SOURCE, TEST_HOST_SOURCE].map(|it| Path::new(BUILD).join(it)));
@@ -192,18 +192,17 @@ fn write(files: &[(impl AsRef<Path>, impl AsRef<[u8]>)]) -> Result<(), Failure> 
 }
 
 /// Returns the support files of a module, by path under [`BUILD`].
-fn glue(is_version_2: bool) -> Result<Vec<(String, Vec<u8>)>, Failure> {
-    let (wit, sdk) = if is_version_2 { (WIT_2, &SDK[..]) } else { (WIT_1, &[][..]) };
+fn glue() -> Result<Vec<(String, Vec<u8>)>, Failure> {
     let mut generated = Files::default();
     let failed = |error| Failure::error(format!("cannot generate C bindings: {error:#}"));
     let mut resolve = Resolve::default();
-    let package = resolve.push_str("module.wit", wit);
+    let package = resolve.push_str("module.wit", WIT);
     let world = package.and_then(|package| resolve.select_world(&[package], None));
     let write = |world| Opts::default().build().generate(&mut resolve, world, &mut generated);
     world.and_then(write).map_err(failed)?;
     let library = LIBRARY
         .iter()
-        .chain(sdk)
+        .chain(&SDK)
         .map(|(name, text)| ((*name).to_owned(), text.as_bytes().to_vec()));
     let generated = generated.iter().map(|(name, bytes)| (name.to_owned(), bytes.to_vec()));
     Ok(library.chain(generated).collect())

@@ -75,7 +75,7 @@ fn has_no_grant(modules: &pb::Modules, name: &str) -> bool {
 }
 
 fn find(name: &str) -> Result<&'static Shipped, Failure> {
-    LIBRARY.iter().find(|shipped| shipped.name == name).ok_or_else(|| {
+    instar_library::find(name).ok_or_else(|| {
         let names: Vec<_> = LIBRARY.iter().map(|shipped| shipped.name).collect();
         let hint = format!("choose from {}; for your own, use `module deploy`", names.join(", "));
         Failure::arguments(format!("there is no standard module {name:?}")).with_hint(hint)

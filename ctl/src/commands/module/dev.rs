@@ -38,7 +38,6 @@ pub async fn dev(mut invocation: Invocation) -> Result<(), Failure> {
     let served = async {
         let client = server.ready(&settings).await?;
         let output = &settings.output;
-        activation.check_supported(&client).await?;
         print_endpoint(output.format, &server.endpoint)?;
         let (name, names) = watch::channel(String::new());
         let reloader = Reloader { client: &client, output, project, activation, config, name };

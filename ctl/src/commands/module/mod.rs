@@ -90,7 +90,6 @@ pub async fn activate(mut invocation: Invocation) -> Result<(), Failure> {
     let digest = digest(&invocation)?;
     let activation = Activation::read(&invocation)?;
     let (client, output) = connect_for_long_request(&mut invocation).await?;
-    activation.check_supported(&client).await?;
     let modules = activation.activate(&client, &output, &name, digest).await?;
     output.print(&Reply::Modules(modules))
 }
@@ -103,10 +102,8 @@ pub async fn configure(mut invocation: Invocation) -> Result<(), Failure> {
         return Err(Failure::arguments("module configure command needs a setting").with_hint(hint));
     };
     let (client, output) = connect_for_long_request(&mut invocation).await?;
-    let request =
-        pb::ConfigureModuleRequest { name: name.clone(), settings: Some(changes.clone()) };
+    let request = pb::ConfigureModuleRequest { name, settings: Some(changes) };
     let modules = rpc!(client, Never, module.configure(request))?;
-    settings::check_applied(&modules, &name, &changes)?;
     output.print(&Reply::Modules(modules))
 }
 

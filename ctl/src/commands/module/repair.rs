@@ -4,7 +4,6 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use proto::instar::v1 as pb;
-use tonic::Code;
 
 use super::{name, status};
 use crate::command_line::Invocation;
@@ -43,7 +42,7 @@ pub async fn rollback(mut invocation: Invocation) -> Result<(), Failure> {
         name: name.clone(),
         expected_previous: expected_previous.clone(),
     };
-    let modules = rpc!(client, Never, module.rollback(request)).map_err(if_too_old)?;
+    let modules = rpc!(client, Never, module.rollback(request))?;
     let active = module_label(&modules, &name, &expected_previous);
     output.print(&Reply::Modules(modules))?;
     if output.format == Format::Simple {
@@ -85,7 +84,7 @@ pub async fn rows(mut invocation: Invocation) -> Result<(), Failure> {
     if let format @ (Format::Fields | Format::Protobuf | Format::Table) = output.format {
         return Err(format.unsupported());
     }
-    let page = rpc!(client, Read, module.rows(request)).map_err(if_too_old)?;
+    let page = rpc!(client, Read, module.rows(request))?;
     let next_page = URL_SAFE_NO_PAD.encode(&page.next_page_token);
     if output.format == Format::Json {
         return line(module_rows::json(&page, &next_page));
@@ -98,11 +97,4 @@ pub async fn rows(mut invocation: Invocation) -> Result<(), Failure> {
         line(format!("There are more: repeat this command with --page {next_page}"))?;
     }
     Ok(())
-}
-
-fn if_too_old(failure: Failure) -> Failure {
-    if failure.grpc_code == Some(Code::Unimplemented) {
-        return failure.with_hint("this command needs members of Instar 0.7.0 or later");
-    }
-    failure
 }

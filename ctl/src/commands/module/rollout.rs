@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use instar_config::logging::one_line;
+use instar_library::instance;
 use proto::instar::v1 as pb;
 use tonic::Code;
 
-use super::{instance, settings};
+use super::settings;
 use crate::client::{Client, Retry};
 use crate::command_line::Invocation;
 use crate::commands::machine::component::{unavailable_members, upload_chunks};
@@ -36,18 +37,6 @@ impl Activation {
         })
     }
 
-    /// Fails if the server would ignore some of the choices, as an older one does.
-    pub(super) async fn check_supported(&self, client: &Client) -> Result<(), Failure> {
-        if self.settings.is_some() {
-            return settings::check_supported(client).await;
-        }
-        if matches!(self.policy, pb::FailurePolicy::Reject | pb::FailurePolicy::Ignore) {
-            // This request fails on a server without failure policies.
-            rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {}))?;
-        }
-        Ok(())
-    }
-
     /// Uploads a component and activates it, under `name` if that is given. Returns the module's
     /// name and the resulting state.
     pub(super) async fn deploy(
@@ -57,18 +46,10 @@ impl Activation {
         component: &Bytes,
         name: Option<&str>,
     ) -> Result<(String, pb::Modules), Failure> {
-        self.check_supported(client).await?;
         let before = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
-        let renamed = name.map(|name| instance::renamed(component, name));
+        let renamed = name.map(|name| Bytes::from(instance::renamed(component, name)));
         let compiled = upload_and_compile(client, output, renamed.as_ref().unwrap_or(component));
         let compiled = compiled.await.map_err(advise_repeating)?;
-        // An older server ignores the name, and would replace the first instance.
-        if name.is_some_and(|name| name != compiled.name) {
-            discard(client, &before, &compiled).await;
-            return Err(
-                Failure::error("this cluster is too old for --as").with_hint(settings::UPGRADE)
-            );
-        }
         let modules = self.activate(client, output, &compiled.name, compiled.digest.clone()).await;
         if modules.as_ref().is_err_and(is_rejection) {
             discard(client, &before, &compiled).await;
@@ -103,11 +84,7 @@ impl Activation {
                 }
             }
         };
-        let modules = with_progress(output, activated, async || voters(client, name).await).await?;
-        if let Some(changes) = &self.settings {
-            settings::check_applied(&modules, name, changes)?;
-        }
-        Ok(modules)
+        with_progress(output, activated, async || voters(client, name).await).await
     }
 }
 
@@ -124,13 +101,7 @@ async fn discard(client: &Client, before: &pb::Modules, upload: &pb::ModuleCompo
         return;
     }
     let request = pb::DiscardUploadRequest { digest: upload.digest.clone() };
-    let Err(failure) = rpc!(client, Never, module.discard(request)) else { return };
-    if matches!(failure.grpc_code, Some(Code::Unimplemented | Code::FailedPrecondition)) {
-        eprintln!(
-            "note: the upload stays in `instarctl module list`: a cluster can remove it only once \
-             its upgrade to 0.6.0 is finalised"
-        );
-    } else {
+    if let Err(failure) = rpc!(client, Never, module.discard(request)) {
         eprintln!("warning: cannot remove the upload: {failure}");
     }
 }
@@ -189,14 +160,6 @@ pub(super) async fn upload(
             .map_or_else(|| "the member is compiling the component".to_owned(), upload_status))
     })
     .await
-    .map_err(|failure| {
-        if failure.cause == Cause::Version1Only {
-            Failure::error("this server is too old for version 2 of the module interface")
-                .with_hint(settings::UPGRADE)
-        } else {
-            failure
-        }
-    })
 }
 
 /// Uploads a component, and waits until its name is known.

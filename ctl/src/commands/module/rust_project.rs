@@ -105,7 +105,7 @@ pub(super) fn test(format: Format, server: &str) -> Result<(), Failure> {
     }
 }
 
-/// Returns the `instar` binary if it supports module tests, which earlier releases do not. An
+/// Returns the `instar` binary if it can run module tests. An
 /// unusable binary is an error if it was given explicitly, and otherwise a warning.
 fn engine(requested: &str) -> Result<Option<PathBuf>, Failure> {
     let program = server_program(requested)?;
@@ -254,7 +254,7 @@ mod tests {
         }
     }
 
-    /// With an `instar` binary from an earlier release, every test would fail.
+    /// With another program, every test would fail.
     #[test]
     fn server_without_module_tests_is_rejected() {
         let error = engine("cargo").expect_err("cargo is not instar").to_string();

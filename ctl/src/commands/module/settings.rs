@@ -1,18 +1,13 @@
 //! The flags that choose a module's grants, failure policy and settings.
 
 use bytes::Bytes;
-use instar_config::Environment;
 use proto::instar::v1 as pb;
 
 use super::config_files::ConfigFiles;
-use crate::client::Client;
 use crate::command_line::Invocation;
-use crate::commands::rpc;
 use crate::commands::support::size::parse_size;
 use crate::failure::Failure;
 use crate::output::policy_name;
-
-pub(super) const UPGRADE: &str = "upgrade all members, then run `instarctl upgrade finalise`";
 
 /// The key prefixes of `--grant`. An empty value is more likely an unset shell variable than a
 /// request to grant every key.
@@ -106,44 +101,6 @@ fn parse_permission(text: &str) -> Result<pb::ModulePermission, Failure> {
     Ok(pb::ModulePermission { role: role.to_owned(), procedures })
 }
 
-/// Fails if the cluster has no settings. An older server would ignore them, and would for example
-/// enforce a rule that should only warn.
-pub(super) async fn check_supported(client: &Client) -> Result<(), Failure> {
-    let unsupported = || Failure::error("this cluster does not support module settings");
-    let status = match rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {})) {
-        Err(failure) if failure.is_unimplemented() => {
-            return Err(unsupported().with_hint(UPGRADE));
-        }
-        status => status?,
-    };
-    // An environment that this binary does not know is a later one.
-    if let Some(environment) = Environment::parse(&status.environment)
-        && !environment.rules().modules.has_settings
-    {
-        return Err(unsupported().with_hint(UPGRADE));
-    }
-    Ok(())
-}
-
-/// Fails if the response to a change shows that the server ignored the settings.
-pub(super) fn check_applied(
-    modules: &pb::Modules,
-    name: &str,
-    changes: &pb::ModuleSettings,
-) -> Result<(), Failure> {
-    let ignored = match modules.modules.iter().find(|module| module.name == name) {
-        Some(pb::ModuleStatus { settings: None, .. }) => "its settings",
-        Some(pb::ModuleStatus { settings: Some(settings), .. })
-            if !changes.mount().is_empty() && settings.mount.is_none() =>
-        {
-            "--mount"
-        }
-        _ => return Ok(()),
-    };
-    let message = format!("{name} is installed, but the server is too old to apply {ignored}");
-    Err(Failure::error(message).with_hint(UPGRADE))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -168,18 +125,5 @@ mod tests {
         assert_eq!(permissions(&[], false), Ok(None));
         assert_eq!(permissions(&[], true), Ok(Some(pb::ModulePermissions::default())));
         assert!(permissions(&["apps".to_owned()], true).is_err());
-    }
-
-    #[test]
-    fn ignored_settings_are_an_error() {
-        let response = |settings| {
-            let status = pb::ModuleStatus { name: "a".to_owned(), settings, ..Default::default() };
-            pb::Modules { modules: vec![status], ..Default::default() }
-        };
-        let none = pb::ModuleSettings::default();
-        assert!(check_applied(&response(None), "a", &none).is_err());
-        assert_eq!(check_applied(&response(Some(none.clone())), "a", &none), Ok(()));
-        let mounted = pb::ModuleSettings { mount: Some("/rpc/".to_owned()), ..none.clone() };
-        assert!(check_applied(&response(Some(none)), "a", &mounted).is_err());
     }
 }

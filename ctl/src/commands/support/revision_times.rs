@@ -17,7 +17,7 @@ pub struct RevisionTimes {
 }
 
 impl RevisionTimes {
-    /// `None` if the server keeps no times, as etcd and earlier releases.
+    /// `None` if the server keeps no times, as etcd.
     pub async fn fetch(client: &Client) -> Result<Option<Self>, Failure> {
         match rpc!(client, Read, instar_cluster.revision_times(RevisionTimesRequest {})) {
             Ok(response) => Ok(Some(Self::new(response.times, clock::now_ms()))),
@@ -28,7 +28,7 @@ impl RevisionTimes {
 
     /// Like `fetch`, for a flag that needs the times.
     pub async fn required(client: &Client, flag: &str) -> Result<Self, Failure> {
-        let why = format!("--{flag} needs Instar 0.4.0 or later: this server keeps no times");
+        let why = format!("--{flag} needs Instar: this server keeps no times");
         Self::fetch(client).await?.ok_or_else(|| Failure::error(why))
     }
 

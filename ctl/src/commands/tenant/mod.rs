@@ -144,13 +144,9 @@ async fn explained<T>(client: &Client, result: Result<T, Failure>) -> Result<T, 
     };
     let step = match rpc!(client, Read, machine.list(pb::ListRequest {})) {
         Ok(machines) if machines.is_own_active() => UPDATE_ADVICE,
-        Ok(_) => "run `instarctl upgrade finalise` and `instarctl machine deploy --built-in`",
-        Err(_) => "update it as `instarctl doctor` advises",
+        _ => "`instarctl upgrade status` says when Instar's is replaced, or why it is not",
     };
-    Err(failure.with_hint(format!(
-        "tenants need a state machine of Instar 0.5.0 or later: upgrade the members, {step}, and then run \
-         `instarctl machine finalise`"
-    )))
+    Err(failure.with_hint(format!("the active state machine has no tenants: {step}")))
 }
 
 fn name(invocation: &Invocation) -> Result<String, Failure> {

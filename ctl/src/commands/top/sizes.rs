@@ -60,8 +60,6 @@ pub async fn measure(
             Vec::new()
         }
     };
-    // An older server does not report it.
-    modules.retain(|module| module.usage.is_some());
     modules.sort_by_key(|module| Reverse(instar_doctor::module_bytes(module)));
     Ok((sizes, modules))
 }

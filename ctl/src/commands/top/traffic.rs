@@ -212,10 +212,10 @@ mod tests {
             header: None,
             rows: vec![pb::TopRow { key, usage, is_estimate: true, ..Default::default() }],
             total: usage,
-            members: vec![member("m1", ""), member("m2", "it runs an older release")],
+            members: vec![member("m1", ""), member("m2", "it does not respond")],
         };
         let expected = r"1 of 2 members: 20 requests/s, 0 B/s in, 0 B/s out, 0 watchers
-m2 is not included: it runs an older release
+m2 is not included: it does not respond
 
 PREFIX         LOAD  REQ/S  IN/S  OUT/S     TIME  QUEUE  REFUSED/S  WATCHERS  LAG  LEASES
 /a\x1b[2J/ ~  100 %     20   0 B    0 B  5.00 ms      0          0         0    0       0

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use instar_config::limits::MODULE_PREVIEW_CHANGES;
 use proto::after_prefix;
 use proto::instar::v1 as pb;
-use tonic::Code;
 
 use super::change::{Change, Changes};
 use crate::client::Client;
@@ -31,13 +30,11 @@ pub struct Reaction {
     pub is_incomplete: bool,
 }
 
-/// Whether the server has an enabled module, and can preview its reactions.
+/// Whether the server has an enabled module, and can preview its reactions. etcd lacks the method.
 pub async fn has_modules(client: &Client) -> Result<bool, Failure> {
-    // etcd and earlier releases lack the method. In the oldest environments, only root may use modules.
-    let lacking = [Code::Unimplemented, Code::PermissionDenied];
     match rpc!(client, Read, module.preview(pb::PreviewReactionsRequest::default())) {
         Ok(response) => Ok(response.has_modules),
-        Err(failure) if failure.grpc_code.is_some_and(|it| lacking.contains(&it)) => Ok(false),
+        Err(failure) if failure.is_unimplemented() => Ok(false),
         Err(failure) => Err(failure),
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use instar_apply::{Handle, MachineDigest};
+use instar_node::upload::Upload;
 use instar_storage::host_table::digest_name;
 use proto::instar::v1::ServingState;
 use proto::instar::v1::dry_run::Status;
@@ -17,8 +18,8 @@ use tokio::time::Instant;
 
 use super::shared::{DryRunRequest, Shared};
 use super::support::{
-    FAILED_PRECONDITION, POLL_INTERVAL, PREPARE_TIMEOUT, Upload, reject, stored_component,
-    unavailable, upload,
+    FAILED_PRECONDITION, POLL_INTERVAL, PREPARE_TIMEOUT, reject, stored_component, unavailable,
+    upload,
 };
 use crate::error::RequestError;
 
@@ -101,12 +102,7 @@ pub async fn wait_for_proof(
                 && it.from_schema == slots.schema_version
                 && it.index >= index
         };
-        // Another member may run a release whose dry run sends no requests.
-        let trusts_all = instar_apply::environment_of(&slots).rules().tries_migrations_under_load;
-        let mut trusted = reports
-            .values()
-            .filter(|it| trusts_all || it.member_id == shared.node.raft.member_id());
-        if trusted.any(|ready| ready.rehearsal.is_some_and(is_proof)) {
+        if reports.values().any(|ready| ready.rehearsal.is_some_and(is_proof)) {
             return Ok(());
         }
         if reports != seen {

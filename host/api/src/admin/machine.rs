@@ -9,6 +9,7 @@ use instar_apply::machine::repair::{derived_fault, invalid_rows};
 use instar_apply::machine::whole_state::Unproven;
 use instar_apply::{Handle, MachineDigest};
 use instar_node::background;
+use instar_node::upload::Upload;
 use instar_storage::host_table::digest_name;
 use proto::instar::log::host_command::Kind;
 use proto::instar::v1::dry_run::Status;
@@ -18,8 +19,8 @@ use tokio::time::Instant;
 use super::machine_list::{active_digest, list, list_with_probes};
 use super::shared::Shared;
 use super::support::{
-    DEADLINE_EXCEEDED, FAILED_PRECONDITION, NOT_FOUND, POLL_INTERVAL, PREPARE_TIMEOUT, Upload,
-    blocking, compile_error, digest_of, propose, reject, stored_component, unavailable, upload,
+    DEADLINE_EXCEEDED, FAILED_PRECONDITION, NOT_FOUND, POLL_INTERVAL, PREPARE_TIMEOUT, blocking,
+    compile_error, digest_of, propose, reject, stored_component, unavailable, upload,
 };
 use super::{Admin, finalise, upgrade};
 use crate::error::RequestError;
@@ -36,8 +37,8 @@ pub async fn activate(
     let digest = Bytes::copy_from_slice(&digest_of(&request.digest)?);
     let expected_active = or_active(shared, handle, request.expected_active).await?;
     let without_voters = voters_to_leave_out(shared, &request.without_members)?;
-    propose(handle, Kind::Activate(log_pb::Activate { digest, expected_active, without_voters }))
-        .await
+    let activate = log_pb::Activate { digest, expected_active, without_voters, is_upgrade: false };
+    propose(handle, Kind::Activate(activate)).await
 }
 
 /// The IDs for the names or hexadecimal IDs in `--without-member`.
@@ -45,7 +46,6 @@ fn voters_to_leave_out(shared: &Shared, names: &[String]) -> Result<Vec<u64>, Re
     if names.is_empty() {
         return Ok(Vec::new());
     }
-    upgrade::require(shared, |rules| rules.activates_without_voters, "deploys without a member")?;
     let mut voters = shared.node.raft.members();
     voters.retain(|member| !member.is_learner);
     let mut ids = BTreeSet::new();
@@ -114,11 +114,6 @@ pub async fn repair(
     if !request.write || left == pb::RepairResponse::default() {
         return Ok(found);
     }
-    let slots = instar_apply::slots(&*shared.views.latest()).map_err(unavailable)?;
-    if !instar_apply::environment_of(&slots).rules().guards_probation {
-        let message = "a repair needs a finalised upgrade: run `instarctl upgrade finalise`";
-        return Err(reject(FAILED_PRECONDITION, message));
-    }
     loop {
         let repair = log_pb::Repair { rows, rebuilds: true, rollback_index: 0 };
         propose(handle, Kind::Repair(repair)).await?;
@@ -182,15 +177,9 @@ pub async fn put(
     upgrade::check_upload(shared).await?;
     let registry = shared.machines.clone();
     let checked = component.clone();
-    let machine =
-        blocking(move || registry.compile_untrusted(checked)).await?.map_err(compile_error)?;
+    blocking(move || registry.compile_untrusted(checked)).await?.map_err(compile_error)?;
     handle.read_index().await?;
     let active = shared.machines.active().digest();
-    if machine.needs_interface_3() && machine.digest() != active {
-        let these = "state machines for version 3 of the interface, such as those built on the \
-            library 1.0.6 or later,";
-        upgrade::require(shared, |rules| rules.accepts_interface_3, these)?;
-    }
     if let Some(component) = shared.machines.component(&active) {
         upload(shared, handle, &component, Upload::ActiveMachine).await?;
     }

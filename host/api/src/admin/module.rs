@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use instar_apply::{Checked, Handle, HookState, MachineDigest, NewSettings};
+use instar_node::upload::Upload;
 use instar_raft::MemberRecord;
 use instar_runtime::{Fault, Module};
 use instar_storage::component_digest;
@@ -15,7 +16,7 @@ use proto::instar::{log as log_pb, v1 as pb};
 use super::shared::Shared;
 use super::support::{
     DEADLINE_EXCEEDED, FAILED_PRECONDITION, INVALID_ARGUMENT, NOT_FOUND, POLL_INTERVAL,
-    PREPARE_TIMEOUT, Upload, blocking, compile_error, digest_of, propose, reject, stored_component,
+    PREPARE_TIMEOUT, blocking, compile_error, digest_of, propose, reject, stored_component,
     unavailable, upload,
 };
 use super::{Admin, module_usage, upgrade};
@@ -40,12 +41,9 @@ pub async fn activate(
     request: pb::ActivateModuleRequest,
 ) -> Result<(), RequestError> {
     let pb::ActivateModuleRequest { name, digest, grants, failure_policy, settings } = request;
-    check_policy(shared, failure_policy)?;
+    check_policy(failure_policy)?;
     upgrade::check_upload(shared).await?;
     let settings = settings.filter(|it| *it != pb::ModuleSettings::default());
-    if settings.is_some() {
-        upgrade::require(shared, |rules| rules.modules.has_settings, "module settings")?;
-    }
     let digest = if digest.is_empty() { default_version(shared, &name).await? } else { digest };
     prepare(shared, &digest).await?;
     let prefixes = if grants.is_empty() { default_grants(shared, &name, &digest)? } else { grants };
@@ -58,7 +56,7 @@ pub async fn activate(
         prefixes,
         failure_policy,
         settings,
-        is_rollback: false,
+        ..Default::default()
     };
     propose(handle, Kind::ActivateModule(activate)).await
 }
@@ -71,17 +69,6 @@ async fn default_version(shared: &Shared, name: &str) -> Result<Bytes, RequestEr
     if blobs.get(&digest_of(&newest)?).is_some_and(|blob| blob.is_passed_over) {
         return Ok(slot.digest);
     }
-    // Earlier environments do not record whether it was uploaded again after it was replaced.
-    let records_versions = upgrade::environment(shared)?.rules().modules.records_versions;
-    if !records_versions && !slot.enabled && newest == slot.previous {
-        let message = format!(
-            "the most recent upload of {name:?} is the version that was replaced: pass --digest {} for \
-             the version that was disabled, or --digest {} for that upload",
-            digest_name(&slot.digest),
-            digest_name(&newest)
-        );
-        return Err(reject(FAILED_PRECONDITION, message));
-    }
     Ok(newest)
 }
 
@@ -89,8 +76,6 @@ pub async fn roll_back(
     Admin { shared, handle }: Admin<'_>,
     pb::RollbackModuleRequest { name, expected_previous }: pb::RollbackModuleRequest,
 ) -> Result<(), RequestError> {
-    upgrade::require(shared, |rules| rules.modules.records_versions, "rollbacks of modules")?;
-    upgrade::check_upload(shared).await?;
     let Some(slot) = slot(shared, &name)?.filter(|slot| !slot.removing) else {
         let message = format!("there is no activated module {name:?}: see `instarctl module list`");
         return Err(reject(NOT_FOUND, message));
@@ -126,11 +111,9 @@ pub async fn roll_back(
 }
 
 pub async fn acknowledge(
-    Admin { shared, handle }: Admin<'_>,
+    Admin { handle, .. }: Admin<'_>,
     pb::AcknowledgeReactionsRequest { name, revision }: pb::AcknowledgeReactionsRequest,
 ) -> Result<(), RequestError> {
-    let features = "records of missed reactions";
-    upgrade::require(shared, |rules| rules.modules.records_missed_reactions, features)?;
     let seen = log_pb::AcknowledgeReactions { name, revision };
     propose(handle, Kind::AcknowledgeReactions(seen)).await
 }
@@ -162,24 +145,15 @@ pub async fn remove(
 }
 
 pub async fn discard(
-    Admin { shared, handle }: Admin<'_>,
+    Admin { handle, .. }: Admin<'_>,
     pb::DiscardUploadRequest { digest }: pb::DiscardUploadRequest,
 ) -> Result<(), RequestError> {
-    upgrade::require(shared, |rules| rules.modules.discards_uploads, "removals of single uploads")?;
     propose(handle, Kind::DiscardUpload(log_pb::DiscardUpload { digest })).await
 }
 
-/// Rejects a failure policy that is unknown, or that the cluster's environment does not support.
-fn check_policy(shared: &Shared, number: i32) -> Result<(), RequestError> {
-    let Ok(policy) = pb::FailurePolicy::try_from(number) else {
-        return Err(reject(INVALID_ARGUMENT, format!("unknown failure policy {number}")));
-    };
-    let is_new = matches!(policy, pb::FailurePolicy::Reject | pb::FailurePolicy::Ignore);
-    if is_new && !upgrade::environment(shared)?.rules().modules.has_failure_policies {
-        let message = "the failure policies `reject` and `ignore` need a finalised upgrade: run `instarctl upgrade finalise`";
-        return Err(reject(FAILED_PRECONDITION, message));
-    }
-    Ok(())
+fn check_policy(number: i32) -> Result<(), RequestError> {
+    let unknown = |_| reject(INVALID_ARGUMENT, format!("unknown failure policy {number}"));
+    pb::FailurePolicy::try_from(number).map(drop).map_err(unknown)
 }
 
 /// Changes the settings of a module that has been activated.
@@ -187,7 +161,6 @@ pub async fn configure(
     Admin { shared, handle }: Admin<'_>,
     pb::ConfigureModuleRequest { name, settings }: pb::ConfigureModuleRequest,
 ) -> Result<(), RequestError> {
-    upgrade::require(shared, |rules| rules.modules.has_settings, "module settings")?;
     let Some(slot) = slot(shared, &name)? else {
         let message = format!(
             "there is no activated module {name:?}: pass these settings to `instarctl module \
@@ -213,9 +186,6 @@ async fn check_settings(
     new: NewSettings,
     grants: Vec<Bytes>,
 ) -> Result<Checked, RequestError> {
-    if !upgrade::environment(shared)?.rules().modules.has_settings {
-        return Ok(Checked::default());
-    }
     let digest = digest_of(digest)?;
     let module = match shared.machines.compiled_module(&digest) {
         Some(module) => module,
@@ -306,13 +276,6 @@ async fn store(shared: &Shared, handle: &Handle, component: Bytes) -> Result<Byt
         None => compile(shared, component.clone()).await?,
     };
     handle.read_index().await?;
-    if module.description().interface > 1 {
-        upgrade::require(
-            shared,
-            |rules| rules.modules.has_version_2(),
-            "modules for version 2 of the interface",
-        )?;
-    }
     // A removal in progress would delete the new component too.
     wait_removed(shared, &module.description().name).await?;
     upload(shared, handle, &component, Upload::Module).await?;
@@ -409,7 +372,7 @@ pub async fn list_with_usage(shared: &Shared) -> Result<pb::Modules, RequestErro
     Ok(listed)
 }
 
-fn status(slot: log_pb::ModuleSlot, hook: HookState, has_settings: bool) -> pb::ModuleStatus {
+fn status(slot: log_pb::ModuleSlot, hook: HookState) -> pb::ModuleStatus {
     pb::ModuleStatus {
         disabled_by_failures: instar_apply::is_disabled_by_failures(&slot),
         failure_policy: slot.failure_policy,
@@ -420,8 +383,7 @@ fn status(slot: log_pb::ModuleSlot, hook: HookState, has_settings: bool) -> pb::
         failures: slot.failures,
         last_failure: Fault::explain(&slot.last_failure).to_owned(),
         removing: slot.removing,
-        // Always set where there are settings, so that a client can recognise an older server.
-        settings: has_settings.then(|| slot.settings.unwrap_or_default()),
+        settings: Some(slot.settings.unwrap_or_default()),
         activating: hook == HookState::Running,
         activation_failure: match hook {
             HookState::Done | HookState::Running => String::new(),
@@ -447,11 +409,10 @@ fn status(slot: log_pb::ModuleSlot, hook: HookState, has_settings: bool) -> pb::
 
 pub fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
     let view = shared.views.latest();
-    let has_settings = upgrade::environment(shared)?.rules().modules.has_settings;
     let mut modules = Vec::new();
     for slot in instar_apply::module_slots(&*view).map_err(unavailable)? {
         let hook = instar_apply::hook_state(&*view, &slot.name).map_err(unavailable)?;
-        modules.push(status(slot, hook, has_settings));
+        modules.push(status(slot, hook));
     }
     let mut components = Vec::new();
     let mut blobs: Vec<_> = instar_apply::blobs(&*view).map_err(unavailable)?.into_iter().collect();

@@ -5,13 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use instar_apply::{Handle, MachineDigest};
 use instar_env::thread::spawn_blocking;
+use instar_node::upload::Upload;
 use instar_runtime::{Rejection, RuntimeError};
-use proto::instar::log as log_pb;
 use proto::instar::log::host_command::Kind;
 
 use super::shared::Shared;
 use crate::error::RequestError;
-use crate::limits;
 
 /// The polling interval while waiting for voters to become ready.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -81,15 +80,6 @@ pub(crate) async fn propose(handle: &Handle, kind: Kind) -> Result<(), RequestEr
     outcome.response.map(drop).map_err(RequestError::Rejected)
 }
 
-/// What is uploaded.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Upload {
-    Module,
-    Machine,
-    /// It only has to be in the state, for a rollback.
-    ActiveMachine,
-}
-
 /// Proposes the chunks of a component that are not in the state yet.
 pub(crate) async fn upload(
     shared: &Shared,
@@ -97,28 +87,9 @@ pub(crate) async fn upload(
     component: &Bytes,
     kind: Upload,
 ) -> Result<(), RequestError> {
-    let (digest, for_module) =
-        (instar_storage::component_digest(component), kind == Upload::Module);
-    let view = shared.views.latest();
-    let known = instar_apply::blobs(&*view).map_err(unavailable)?;
-    let mut offset = known.get(&digest).map_or(0, |blob| blob.received_bytes as usize);
-    drop(view);
-    if kind != Upload::ActiveMachine && offset == component.len() {
-        // Resending the last chunk makes this a module's newest component, which is the one that
-        // gets activated, and starts a new dry run of a state machine.
-        offset = offset.saturating_sub(limits::MACHINE_CHUNK_BYTES);
-    }
-    while offset < component.len() {
-        let end = component.len().min(offset + limits::MACHINE_CHUNK_BYTES);
-        let chunk = log_pb::PutChunk {
-            digest: Bytes::copy_from_slice(&digest),
-            size_bytes: component.len() as u64,
-            offset: offset as u64,
-            data: component.slice(offset..end),
-            for_module,
-        };
+    let chunks = instar_node::upload::chunks(&shared.views.latest(), component, kind);
+    for chunk in chunks.map_err(unavailable)? {
         propose(handle, Kind::PutChunk(chunk)).await?;
-        offset = end;
     }
     Ok(())
 }

@@ -1,86 +1,73 @@
 //! Requests that depend on all members: upgrade status, finalising an upgrade, and permission to
 //! upload code.
 
-use instar_config::{Environment, Rules};
-use proto::instar::log::host_command::Kind;
+use bytes::Bytes;
+use instar_apply::machine::upgrade::{has_activated, is_upgrade_on_probation};
+use instar_node::upgrade::UpgradeError;
 use proto::instar::v1 as pb;
 
 use super::Admin;
 use super::shared::Shared;
-use super::support::{FAILED_PRECONDITION, PERMISSION_DENIED, propose, reject, unavailable};
+use super::support::{FAILED_PRECONDITION, PERMISSION_DENIED, reject, unavailable};
 use crate::error::RequestError;
 
-/// The cluster's environment, according to this member's state.
-pub fn environment(shared: &Shared) -> Result<Environment, RequestError> {
-    Ok(instar_apply::environment_of(
-        &instar_apply::slots(&*shared.views.latest()).map_err(unavailable)?,
-    ))
+impl From<UpgradeError> for RequestError {
+    fn from(error: UpgradeError) -> Self {
+        match error {
+            UpgradeError::Members(_) | UpgradeError::Earlier(_) => {
+                reject(FAILED_PRECONDITION, error)
+            }
+            UpgradeError::Rejected(rejection) => Self::Rejected(rejection),
+            UpgradeError::Propose(error) => error.into(),
+            UpgradeError::Stopping => Self::Stopped,
+            other => unavailable(other),
+        }
+    }
 }
 
-/// Rejects a request for `features`, a plural noun, unless the cluster's environment has them.
-pub fn require(
-    shared: &Shared,
-    has_features: fn(&Rules) -> bool,
-    features: &str,
-) -> Result<(), RequestError> {
-    if has_features(environment(shared)?.rules()) {
-        return Ok(());
-    }
-    let message = format!("{features} need a finalised upgrade: run `instarctl upgrade finalise`");
-    Err(reject(FAILED_PRECONDITION, message))
+/// Rejects a request that changes or calls a component, while the cluster is in the environment of a
+/// release before the previous one. Requests therefore need to know only the current rules.
+pub fn check_environment(shared: &Shared) -> Result<(), RequestError> {
+    Ok(shared.node.upgrade.check_environment()?)
 }
 
 pub async fn status(shared: &Shared) -> Result<pb::UpgradeStatus, RequestError> {
-    let members = shared.node.upgrade.survey().await;
-    let slots = instar_apply::slots(&*shared.views.latest()).map_err(unavailable)?;
-    let environment = instar_apply::environment_of(&slots);
-    Ok(pb::UpgradeStatus {
-        environment: environment.to_string(),
-        newest: Environment::NEWEST.to_string(),
-        finalised: environment == Environment::NEWEST,
-        architecture: slots.architecture,
-        members,
-    })
+    Ok(shared.node.upgrade.status().await?)
 }
 
-/// Moves the cluster to the newest environment, unless a member cannot follow.
 pub async fn finalise(
     Admin { shared, handle }: Admin<'_>,
 ) -> Result<pb::UpgradeStatus, RequestError> {
-    let before = status(shared).await?;
-    if before.finalised {
-        return Ok(before);
-    }
-    let blocked = before.members.iter().filter(|member| !member.obstacle.is_empty());
-    let obstacles: Vec<String> = blocked
-        .map(|member| format!("member {} {}", proto::member_label(member), member.obstacle))
-        .collect();
-    if !obstacles.is_empty() {
-        let message = format!("the upgrade cannot be finalised: {}", obstacles.join("; "));
-        return Err(reject(FAILED_PRECONDITION, message));
-    }
-    let slots = instar_apply::slots(&*shared.views.latest()).map_err(unavailable)?;
-    let settle = instar_apply::settle_command(&slots, Environment::NEWEST);
-    let proposed = propose(handle, Kind::Settle(settle)).await;
-    // A failed proposal is fine if another operator finalised first.
-    if environment(shared)? != Environment::NEWEST {
-        proposed?;
-    }
+    shared.node.upgrade.finalise(handle).await?;
     status(shared).await
+}
+
+/// The state machine that an upgrade has put on probation. No client has supplied it, or the one that
+/// a rollback returns to.
+pub fn machine_on_probation(shared: &Shared) -> Result<Option<Bytes>, RequestError> {
+    let slots = instar_apply::slots(&*shared.views.latest()).map_err(unavailable)?;
+    Ok(is_upgrade_on_probation(&slots).then_some(slots.active))
+}
+
+/// The version that an upgrade has replaced, if a rollback of this module returns to it. A release has
+/// built that version.
+pub fn replaced_version(shared: &Shared, module: &str) -> Result<Option<Bytes>, RequestError> {
+    let view = shared.views.latest();
+    let slots = instar_apply::slots(&*view).map_err(unavailable)?;
+    let modules = instar_apply::module_slots(&*view).map_err(unavailable)?;
+    let updated =
+        modules.into_iter().find(|it| it.name == module && has_activated(&slots, &it.digest));
+    Ok(updated.map(|slot| slot.previous))
 }
 
 /// Rejects an upload if this member allows it only because it listens on loopback, and another
 /// member denies uploads. The code would run on that member too.
 pub async fn check_upload(shared: &Shared) -> Result<(), RequestError> {
     let upgrade = &shared.node.upgrade;
-    if upgrade.uploads() != pb::Uploads::Loopback
-        || !environment(shared)?.rules().shares_upload_denial
-    {
+    if upgrade.uploads() != pb::Uploads::Loopback {
         return Ok(());
     }
-    let Some(disagreement) = proto::upload_disagreement(&upgrade.survey().await) else {
-        return Ok(());
-    };
+    let Some(disagreement) = upgrade.upload_disagreement().await else { return Ok(()) };
     let message = format!("{disagreement}; start the members with --machine-upgrades to allow it");
     Err(reject(PERMISSION_DENIED, message))
 }

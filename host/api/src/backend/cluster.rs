@@ -63,8 +63,6 @@ pub trait MaintenanceBackend: StatusBackend + IdentityBackend {
 #[derive(Debug, Clone, PartialEq)]
 pub enum PeerStatus {
     Reported(Box<StatusResponse>, ServingState),
-    /// The member responded, but its binary does not know the request.
-    Unsupported,
     /// With the reason.
     Unreachable(String),
 }

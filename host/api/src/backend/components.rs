@@ -28,9 +28,8 @@ pub trait AdminBackend: IdentityBackend {
 
 /// For calls and queries of a module's procedures.
 pub trait ProcedureBackend: KvBackend {
-    /// Whether applying a call checks it against the module's permissions. In an older execution
-    /// environment it does not, and the API must require the root role.
-    fn has_module_permissions(&self) -> Result<bool, RequestError>;
+    /// Fails while the cluster is in the environment of an earlier release, whose rules for calls differ.
+    fn check_environment(&self) -> Result<(), RequestError>;
 
     /// Calls a module's procedure on behalf of a user, or of an unauthenticated client.
     fn call_module(

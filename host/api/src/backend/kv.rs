@@ -42,9 +42,6 @@ pub trait KvBackend: IdentityBackend {
         bytes: u64,
     ) -> impl Future<Output = Result<(), RequestError>> + Send;
 
-    /// Whether applying a module's call rejects it if it adds data while the disks are full.
-    fn limits_calls_on_full_disks(&self) -> bool;
-
     /// Waits until the compaction up to `revision` is physically complete on this member.
     fn compacted(&self, revision: i64) -> impl Future<Output = Result<(), RequestError>> + Send;
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_apply::{Evaluation, Handle, ID_MARK, LiveQuery, MachineDigest, ModuleQuery, Via, Wait};
+use instar_apply::{Evaluation, Handle, LiveQuery, MachineDigest, ModuleQuery, Via, Wait};
 use instar_node::scheduler::Slot;
 use instar_runtime::{OUT_OF_FUEL, QueryError, Rejection};
 use proto::instar::log::host_command::Kind;
@@ -13,8 +13,7 @@ use super::proposed::Proposed;
 use super::query_pool::QueryPool;
 use crate::admin::module::{is_uploaded, slot};
 use crate::admin::shared::Shared;
-use crate::admin::support::{FAILED_PRECONDITION, INTERNAL, NOT_FOUND, reject};
-use crate::admin::upgrade;
+use crate::admin::support::{FAILED_PRECONDITION, INTERNAL, NOT_FOUND};
 use crate::backend::RequestError;
 
 /// Calls a procedure through the log.
@@ -26,11 +25,6 @@ pub async fn call(
     identity: Option<kv::Identity>,
 ) -> Result<pb::CallModuleResponse, RequestError> {
     let pb::CallModuleRequest { name, procedure, argument } = call;
-    if procedure.contains(ID_MARK) && !upgrade::environment(shared)?.rules().modules.has_request_ids
-    {
-        let message = "request IDs need a finalised upgrade: run `instarctl upgrade finalise`";
-        return Err(reject(FAILED_PRECONDITION, message));
-    }
     let call = log_pb::CallModule { name: name.clone(), procedure, argument, identity };
     let proposed = Proposed { handle, slot: Some(slot) };
     let outcome = handle.propose_for_host(Kind::CallModule(call)).await?;
@@ -48,7 +42,6 @@ pub async fn query(
     identity: Option<kv::Identity>,
     via: Via,
 ) -> Result<pb::QueryModuleResponse, RequestError> {
-    upgrade::require(shared, |rules| rules.modules.has_version_2(), "module queries")?;
     let name = request.name.clone();
     let query = ModuleQuery { request, identity, via, time_ms: shared.node.raft.time_ms() };
     let views = shared.views.clone();
@@ -66,7 +59,6 @@ pub async fn evaluate(
     query: Arc<LiveQuery>,
     ahead: Duration,
 ) -> Result<Evaluation, RequestError> {
-    upgrade::require(shared, |rules| rules.modules.has_version_2(), "module queries")?;
     let (views, machines, live) = (shared.views.clone(), shared.machines.clone(), query.clone());
     let time_ms = shared.node.raft.time_ms().saturating_add(ahead.as_millis() as u64);
     let evaluation = pool.run_charged(slot, move |_| {

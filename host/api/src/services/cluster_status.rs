@@ -26,8 +26,6 @@ use crate::grpc::status::Status;
 use crate::grpc::wire::Frame;
 use crate::identity::{self, Caller};
 
-const UNSUPPORTED: &str = "the member's binary does not report its status to peers: upgrade it";
-
 pub(crate) async fn status<C: ClusterBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
@@ -60,9 +58,6 @@ async fn member_status<C: ClusterBackend>(
     match outcome {
         PeerStatus::Reported(status, state) => {
             MemberStatus { status: Some(*status), serving: state.into(), reachable: true, ..known }
-        }
-        PeerStatus::Unsupported => {
-            MemberStatus { reachable: true, error: UNSUPPORTED.to_owned(), ..known }
         }
         PeerStatus::Unreachable(error) => MemberStatus { error, ..known },
     }

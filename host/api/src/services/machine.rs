@@ -50,12 +50,16 @@ pub(crate) async fn unary<C: AdminBackend>(
 ) -> Result<Frame, Status> {
     check_metadata(service, caller, false)?;
     authorise(service, caller, method).await?;
-    // A repair runs no new code, and changes only rows that are invalid.
-    if matches!(method, Method::MachineActivate | Method::MachineRollback | Method::MachineFinalise)
-    {
-        check_upgrades_allowed(service)?;
-    }
     let admin = service.backend.admin()?;
+    if matches!(
+        method,
+        Method::MachinePrepare
+            | Method::MachineActivate
+            | Method::MachineFinalise
+            | Method::MachineRepair
+    ) {
+        upgrade::check_environment(admin.shared)?;
+    }
     match method {
         Method::UpgradeStatus => {
             return Ok(Frame::message(&upgrade::status(caught_up(service).await?.shared).await?));
@@ -73,16 +77,48 @@ pub(crate) async fn unary<C: AdminBackend>(
             return Ok(Frame::message(&machines));
         }
         Method::MachineActivate => {
+            check_upgrades_allowed(service)?;
             let request: pb::ActivateRequest = decode(message)?;
             check_caller_stays_root(service, caller, &request.digest).await?;
             standby::check_keeps_tenants(caught_up(service).await?.shared, &request.digest).await?;
             machine::activate(admin, request).await?;
         }
-        Method::MachineRollback => machine::roll_back(admin, decode(message)?).await?,
-        Method::MachineFinalise => machine::finalise(admin, decode(message)?).await?,
+        Method::MachineRollback => {
+            let mut request: pb::RollbackRequest = decode(message)?;
+            check_may_end_probation(service, &mut request.expected_active).await?;
+            machine::roll_back(admin, request).await?;
+        }
+        Method::MachineFinalise => {
+            let mut request: pb::FinaliseRequest = decode(message)?;
+            check_may_end_probation(service, &mut request.expected_active).await?;
+            machine::finalise(admin, request).await?;
+        }
         _ => service.backend.read_index().await?,
     }
     Ok(Frame::message(&list_with_probes(admin.shared).await?))
+}
+
+/// Without `--machine-upgrades`, a client may end only the probation that an upgrade has begun.
+async fn check_may_end_probation<C: AdminBackend>(
+    service: &Service<C>,
+    expected_active: &mut Bytes,
+) -> Result<(), Status> {
+    let Err(denied) = check_upgrades_allowed(service) else { return Ok(()) };
+    limit_to(
+        upgrade::machine_on_probation(caught_up(service).await?.shared)?,
+        expected_active,
+        denied,
+    )
+}
+
+/// Makes a request expect the one component that it is allowed for, unless it expects another.
+pub(super) fn limit_to(
+    allowed: Option<Bytes>,
+    expected: &mut Bytes,
+    denied: Status,
+) -> Result<(), Status> {
+    *expected = allowed.filter(|it| expected.is_empty() || it == expected).ok_or(denied)?;
+    Ok(())
 }
 
 /// Rejects a caller that is not root.
@@ -214,6 +250,7 @@ pub(crate) async fn receive<C: AdminBackend>(
     requests: &mut Requests<'_>,
 ) -> Result<pb::PutModuleRequest, Status> {
     check_upgrades_allowed(service)?;
+    upgrade::check_environment(service.backend.admin()?.shared)?;
     let mut component = BytesMut::new();
     let mut grants = Vec::new();
     while let Some(message) = requests.next().await? {

@@ -5,8 +5,8 @@ use instar_runtime::{Export, Line, Page, Usage};
 use proto::instar::v1 as pb;
 
 use super::checks::check_metadata;
-use super::machine::{caught_up, check_upgrades_allowed, receive, send};
-use crate::admin::module;
+use super::machine::{caught_up, check_upgrades_allowed, limit_to, receive, send};
+use crate::admin::{Admin, module, upgrade};
 use crate::backend::AdminBackend;
 use crate::context::Service;
 use crate::grpc::call::Disconnected;
@@ -28,17 +28,23 @@ pub(crate) async fn unary<C: AdminBackend>(
     identity::require_root(service, caller).await?;
     match method {
         Method::ModuleStatistics => return Ok(Frame::message(&statistics(service))),
-        Method::ModuleList | Method::ModuleRows | Method::ModuleAcknowledge => {}
+        Method::ModuleList
+        | Method::ModuleRows
+        | Method::ModuleAcknowledge
+        | Method::ModuleRollback => {}
         _ => check_upgrades_allowed(service)?,
     }
     let admin = caught_up(service).await?;
+    if !matches!(method, Method::ModuleList | Method::ModuleRows | Method::ModuleDisable) {
+        upgrade::check_environment(admin.shared)?;
+    }
     match method {
         Method::ModuleActivate => module::activate(admin, decode(message)?).await?,
         Method::ModuleConfigure => module::configure(admin, decode(message)?).await?,
         Method::ModuleDisable => module::disable(admin, decode(message)?).await?,
         Method::ModuleRemove => module::remove(admin, decode(message)?).await?,
         Method::ModuleDiscard => module::discard(admin, decode(message)?).await?,
-        Method::ModuleRollback => module::roll_back(admin, decode(message)?).await?,
+        Method::ModuleRollback => roll_back(service, admin, decode(message)?).await?,
         Method::ModuleAcknowledge => module::acknowledge(admin, decode(message)?).await?,
         Method::ModuleRows => {
             return Ok(Frame::message(&module::rows(admin.shared, decode(message)?).await?));
@@ -46,6 +52,23 @@ pub(crate) async fn unary<C: AdminBackend>(
         _ => return Ok(Frame::message(&module::list_with_usage(admin.shared).await?)),
     }
     Ok(Frame::message(&module::list(admin.shared)?))
+}
+
+/// Where clients may not upload code, they may still undo what an upgrade has done.
+async fn roll_back<C: AdminBackend>(
+    service: &Service<C>,
+    admin: Admin<'_>,
+    mut request: pb::RollbackModuleRequest,
+) -> Result<(), Status> {
+    let allowed = async {
+        check_upgrades_allowed(service)?;
+        Ok(upgrade::check_upload(admin.shared).await?)
+    };
+    if let Err(denied) = allowed.await {
+        let replaced = upgrade::replaced_version(admin.shared, &request.name)?;
+        limit_to(replaced, &mut request.expected_previous, denied)?;
+    }
+    Ok(module::roll_back(admin, request).await?)
 }
 
 /// Module.Put: responds once the whole component is stored.

@@ -129,12 +129,12 @@ pub(crate) async fn check_procedure<'s, C: KvBackend>(
         raise_alarm(service).await;
     }
     let room = service.backend.write_room();
-    let may_free = || bytes <= FULL_DISK_CALL_BYTES && service.backend.limits_calls_on_full_disks();
-    if room.is_full() && may_free() {
+    let may_free = bytes <= FULL_DISK_CALL_BYTES;
+    if room.is_full() && may_free {
         return Ok(None);
     }
     match room.claim(bytes).await {
-        Err(NoRoom::Full) if may_free() => Ok(None),
+        Err(NoRoom::Full) if may_free => Ok(None),
         claimed => claimed.map(Some).map_err(refusal),
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use instar_apply::{environment_of, module_slots, slots, tenant_bytes};
+use instar_apply::{module_slots, tenant_bytes};
 use instar_node::scheduler::{Client, Work};
 use instar_storage::{StorageError, View};
 use proto::authpb::Permission;
@@ -37,11 +37,7 @@ pub(super) async fn add<C: LoadBackend>(
     }
     let slot = backend.scheduler().admit(Client::member(), Work::ScanStep).await?;
     let tenants = std::mem::take(&mut listed.tenants);
-    let read = move |view: &View| {
-        let rules = &environment_of(&slots(view)?).rules().modules;
-        Ok((with_modules(view, tenants)?, rules.charges_tenants))
-    };
-    (listed.tenants, listed.limits_modules) = backend.read_view(slot, read).await?;
+    listed.tenants = backend.read_view(slot, move |view| with_modules(view, tenants)).await?;
     Ok(())
 }
 

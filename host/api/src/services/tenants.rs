@@ -62,7 +62,11 @@ pub(crate) async fn list<C: KvBackend + LoadBackend>(
         return kv::query(service, caller, request, admission).await;
     }
     let response = kv::read(service, caller, request, admission).await?;
-    let mut listed = pb::ListTenantsResponse { has_status: true, ..decode(&response.body)? };
+    let mut listed = pb::ListTenantsResponse {
+        has_status: true,
+        limits_modules: true,
+        ..decode(&response.body)?
+    };
     if !listed.tenants.is_empty() {
         tenant_status::add(service, &mut listed).await?;
     }

@@ -384,10 +384,6 @@ impl KvBackend for Fake {
         Ok(())
     }
 
-    fn limits_calls_on_full_disks(&self) -> bool {
-        true
-    }
-
     async fn compacted(&self, _revision: i64) -> Result<(), RequestError> {
         self.wait().await;
         Ok(())
@@ -461,7 +457,7 @@ impl ClusterBackend for Fake {
     }
 
     async fn peer_status(&self, _: u64) -> PeerStatus {
-        PeerStatus::Unsupported
+        PeerStatus::Unreachable("it is a fake".to_owned())
     }
 
     async fn round_trips(&self, _: u64, _: bool) -> Option<proto::instar::v1::RoundTrips> {
@@ -535,8 +531,8 @@ impl AdminBackend for Fake {
 }
 
 impl ProcedureBackend for Fake {
-    fn has_module_permissions(&self) -> Result<bool, RequestError> {
-        Ok(false)
+    fn check_environment(&self) -> Result<(), RequestError> {
+        Ok(())
     }
 
     async fn call_module(

@@ -6,7 +6,7 @@ use proto::instar::log as pb;
 use proto::instar::v1::RolledBack;
 use proto::instar::v1::rolled_back::Cause;
 
-use super::{environment, schema};
+use super::{environment, schema, upgrade};
 use crate::auth_state;
 use crate::command::{
     CommandContext, FAILED_PRECONDITION, Failed, digest_of, expect_active, reject, whole,
@@ -25,6 +25,10 @@ pub(crate) fn activate(
         return Err(reject(FAILED_PRECONDITION, "this machine is active already").into());
     }
     let before = slots(overlay)?;
+    if activate.is_upgrade && (before.on_probation || before.migration.is_some()) {
+        let message = "another state machine is on probation, or migrates the rows";
+        return Err(reject(FAILED_PRECONDITION, message).into());
+    }
     // An unproven machine must not become the rollback target.
     let keeps_previous = before.on_probation && environment::of(&before).rules().guards_probation;
     if keeps_previous && before.previous == digest.as_slice() {
@@ -37,15 +41,11 @@ pub(crate) fn activate(
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
     let mut voters = context.voters.clone();
-    if environment::of(&before).rules().activates_without_voters {
-        let reports = readiness(overlay, &digest)?;
-        let has_refused = |id: &u64| reports.get(id).is_some_and(|it| !it.refusal.is_empty());
-        voters.retain(|id| !activate.without_voters.contains(id) || has_refused(id));
-        if voters.len() <= context.voters.len() / 2 {
-            return Err(
-                reject(FAILED_PRECONDITION, "a quorum must have prepared this machine").into()
-            );
-        }
+    let reports = readiness(overlay, &digest)?;
+    let has_refused = |id: &u64| reports.get(id).is_some_and(|it| !it.refusal.is_empty());
+    voters.retain(|id| !activate.without_voters.contains(id) || has_refused(id));
+    if voters.len() <= context.voters.len() / 2 {
+        return Err(reject(FAILED_PRECONDITION, "a quorum must have prepared this machine").into());
     }
     let tables = check_reports(&digest, &voters, &before, overlay, context)?;
     check_authentication(overlay, &digest)?;
@@ -61,7 +61,11 @@ pub(crate) fn activate(
     after.rolled_back = None;
     // The new machine may succeed at the migration step that the previous one failed.
     schema::resume_migration(&mut after, overlay)?;
-    Ok(write_slots(overlay, &after)?)
+    write_slots(overlay, &after)?;
+    if activate.is_upgrade {
+        upgrade::note_activated(&activate.digest, overlay)?;
+    }
+    Ok(())
 }
 
 /// Checks the voters' readiness reports. Returns the machine's tables.

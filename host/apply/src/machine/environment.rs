@@ -5,13 +5,14 @@
 //! - A member stalls at that entry if its binary lacks the new environment, or if its CPU architecture differs from
 //!   the cluster's in an environment where that affects results. It never guesses a result.
 //! - Every supported binary accepts and rejects a `Settle` alike, from the log alone. Checks that
-//!   need more, such as whether members respond, are made before it is proposed (`upgrade`).
+//!   need more, such as whether members respond, are made before it is proposed (`instar_node::upgrade`).
 
-use instar_config::{ARCHITECTURE, Environment, Ruleset, check_support};
+use instar_config::{Environment, Ruleset, check_support};
 use instar_raft::types::StoredMembership;
 use instar_storage::Overlay;
 use proto::instar::log as pb;
 
+use super::upgrade;
 use crate::command::{CommandContext, FAILED_PRECONDITION, Failed, reject};
 use crate::failure::ApplyFailure;
 use crate::host_table::{slots, write_slots};
@@ -49,38 +50,11 @@ pub fn common(membership: &StoredMembership) -> Vec<String> {
     common.unwrap_or_default()
 }
 
-/// Whether the state names its environment, and its architecture where that environment needs one.
-pub fn is_settled(slots: &pb::Slots) -> bool {
-    let lacks_architecture = of(slots).rules().pins_architecture && slots.architecture.is_empty();
-    !slots.environment.is_empty() && !lacks_architecture
-}
-
-/// The command that moves a state to an environment, on this member's architecture.
+/// The command that moves a state to an environment that this binary serves in.
 pub fn command(slots: &pb::Slots, target: Environment) -> pb::Settle {
-    let architecture = if target.rules().pins_architecture { ARCHITECTURE } else { "" };
-    pb::Settle {
-        environment: target.to_string(),
-        expected: slots.environment.clone(),
-        architecture: architecture.to_owned(),
-    }
-}
-
-/// The `Settle` that the leader proposes automatically, if any. Only a new cluster gets the newest
-/// environment that way.
-pub fn due(slots: &pb::Slots, membership: &StoredMembership, is_new: bool) -> Option<pb::Settle> {
-    if is_settled(slots) {
-        return None;
-    }
-    let common = common(membership);
-    let is_common = |target: Environment| common.iter().any(|name| name == target.name());
-    let current = of(slots);
-    if is_new && slots.environment.is_empty() && is_common(Environment::NEWEST) {
-        Some(command(slots, Environment::NEWEST))
-    } else if is_common(current) {
-        Some(command(slots, current))
-    } else {
-        None
-    }
+    assert!(target >= Environment::PREVIOUS, "no cluster enters {target} any more");
+    let (environment, expected) = (target.to_string(), slots.environment.clone());
+    pb::Settle { environment, expected, ..pb::Settle::default() }
 }
 
 /// Executes a `Settle` command.
@@ -109,31 +83,19 @@ pub fn settle(
     } else if slots.architecture.is_empty() && target.is_some() {
         slots.architecture = settle.architecture.clone();
     }
-    Ok(write_slots(overlay, &slots)?)
+    write_slots(overlay, &slots)?;
+    if let Some(progress) = &settle.upgrade {
+        upgrade::record(progress, overlay)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
-
-    use instar_config::Environment::{V3, V4};
-    use instar_raft::types::{Member, MemberAttributes, Membership};
+    use instar_config::ARCHITECTURE;
+    use instar_config::Environment::{V3, V6};
 
     use super::*;
-
-    const OLD: &[Environment] = &[V3];
-    const NEW: &[Environment] = &Environment::ALL;
-
-    /// Three voters that have published these environments.
-    fn membership(environments: [&[Environment]; 3]) -> StoredMembership {
-        let member = |environments: &[Environment]| {
-            let environments = environments.iter().map(ToString::to_string).collect();
-            Member::new(MemberAttributes { environments, ..MemberAttributes::default() })
-        };
-        let members: BTreeMap<u64, Member> = (1..).zip(environments.map(member)).collect();
-        let membership = Membership::new(vec![BTreeSet::from([1, 2, 3])], members);
-        StoredMembership::new(None, membership.expect("a membership"))
-    }
 
     fn slots(environment: &str, architecture: &str) -> pb::Slots {
         let (environment, architecture) = (environment.to_owned(), architecture.to_owned());
@@ -141,32 +103,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_cluster_gets_the_newest_environment_automatically() {
-        let (fresh, upgraded) = (slots("", ""), membership([NEW; 3]));
-        assert_eq!(due(&fresh, &upgraded, true), Some(command(&fresh, Environment::NEWEST)));
-        assert_eq!(due(&fresh, &upgraded, false), Some(command(&fresh, V3)));
-        assert_eq!(due(&fresh, &membership([NEW, OLD, NEW]), true), Some(command(&fresh, V3)));
-        assert_eq!(due(&fresh, &membership([NEW, NEW, &[]]), true), None);
-        for is_new in [true, false] {
-            assert_eq!(due(&slots(V3.name(), ""), &upgraded, is_new), None);
-            assert_eq!(due(&slots(V4.name(), ARCHITECTURE), &upgraded, is_new), None);
-        }
-    }
-
-    #[test]
-    fn restored_cluster_gets_its_leaders_architecture() {
-        let settle = due(&slots(V4.name(), ""), &membership([NEW; 3]), false).expect("it is due");
-        assert_eq!([settle.environment, settle.expected], [V4.name(); 2]);
-        assert_eq!(settle.architecture, ARCHITECTURE);
-    }
-
-    #[test]
     fn unsupported_environment_or_architecture_is_rejected() {
-        for supported in [slots("", ""), slots(V3.name(), ""), slots(V4.name(), ARCHITECTURE)] {
+        for supported in [slots("", ""), slots(V3.name(), ""), slots(V6.name(), ARCHITECTURE)] {
             check(&supported).expect("it is supported");
         }
         for (other, named) in
-            [(slots("wasmtime-99/1", ""), "wasmtime-99/1"), (slots(V4.name(), "vax"), "on vax")]
+            [(slots("wasmtime-99/1", ""), "wasmtime-99/1"), (slots(V6.name(), "vax"), "on vax")]
         {
             let rejected = check(&other).expect_err("it is not supported").to_string();
             assert!(rejected.contains(named), "{rejected}");

@@ -16,5 +16,6 @@ pub mod shadow_diff;
 pub(crate) mod shadow_queries;
 pub(crate) mod standby;
 pub mod trial;
+pub mod upgrade;
 pub mod upload_views;
 pub mod whole_state;

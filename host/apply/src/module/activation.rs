@@ -78,7 +78,7 @@ pub(crate) fn complete(
     let failed_cursor = take_failure(overlay, name)?;
     let step = |payload| Timer { after_ms: 0, every_ms: 0, payload };
     let now_ms = view.applied_state().time_ms;
-    if is_new_version && context.module_rules().has_activation_hooks {
+    if is_new_version {
         // Without a hook, the steps that the previous version has left are cancelled.
         let timer = if has_hook { Some(step(Bytes::new())) } else { None };
         timers::write(overlay, name, HOOK_TIMER, timer, now_ms)?;

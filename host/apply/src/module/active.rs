@@ -163,7 +163,7 @@ impl ActiveModules {
         if command.for_host {
             return match kind_of(command)? {
                 Kind::CallModule(call) => Some(Work::Call(call)),
-                Kind::FireTimer(timer) if self.rules().has_version_2() => Some(Work::Timer(timer)),
+                Kind::FireTimer(timer) => Some(Work::Timer(timer)),
                 _ => None,
             };
         }

@@ -18,7 +18,7 @@ use crate::command::{
 };
 use crate::host_table::{self, MachineDigest};
 use crate::limits;
-use crate::machine::environment;
+use crate::machine::{environment, upgrade};
 
 /// Key tags in the host table. `host_table` uses the lower ones.
 const SLOT: u8 = 16;
@@ -127,11 +127,9 @@ pub(crate) fn activate(
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
     let before = slots.iter().find(|slot| slot.name == *name);
-    let environment = environment::of(&host_table::slots(overlay)?);
-    let rules = &environment.rules().modules;
-    let changes = if rules.has_settings { activate.settings.as_ref() } else { None };
-    let settings =
-        settings::merge(before.and_then(|it| it.settings.clone()), changes, environment)?;
+    let rules = &environment::of(&host_table::slots(overlay)?).rules().modules;
+    let stored = before.and_then(|it| it.settings.clone());
+    let settings = settings::merge(stored, activate.settings.as_ref())?;
     let policy = if rules.has_failure_policies {
         policy_after(activate, before)
     } else {
@@ -157,6 +155,10 @@ pub(crate) fn activate(
     } else if rules.records_versions {
         slot.rollback = before.and_then(|before| versions::rollback_after(activate, before));
     }
+    if !activate.replaces.is_empty() {
+        slot.prefixes = replaced(before, &activate.replaces)?.prefixes.clone();
+        upgrade::note_activated(digest, overlay)?;
+    }
     if !blob.prefixes.is_empty() {
         // From now on the slot holds the granted prefixes.
         let blob = pb::Blob { prefixes: Vec::new(), ..blob };
@@ -164,6 +166,15 @@ pub(crate) fn activate(
     }
     versions::pass_over_others(overlay, &slot)?;
     Ok(write_slot(overlay, &slot)?)
+}
+
+/// The slot that a step of an upgrade replaces. An operator's change since the step was planned wins.
+fn replaced<'s>(
+    before: Option<&'s pb::ModuleSlot>,
+    expected: &Bytes,
+) -> Result<&'s pb::ModuleSlot, Rejection> {
+    let unchanged = before.filter(|slot| slot.enabled && slot.digest == *expected);
+    unchanged.ok_or_else(|| reject(FAILED_PRECONDITION, "the module was disabled or replaced"))
 }
 
 /// Rejects a component unless every voter can run it under this name.
@@ -196,13 +207,9 @@ pub(crate) fn configure(
     configure: &pb::ConfigureModule,
     overlay: &mut Overlay,
 ) -> Result<(), Failed> {
-    let environment = environment::of(&host_table::slots(overlay)?);
-    if !environment.rules().modules.has_settings {
-        return Err(command::unknown_command().into());
-    }
     let slot = module_slot(overlay, &configure.name)?.filter(|slot| !slot.removing);
     let mut slot = slot.ok_or_else(|| unknown(&configure.name))?;
-    slot.settings = settings::merge(slot.settings, configure.settings.as_ref(), environment)?;
+    slot.settings = settings::merge(slot.settings, configure.settings.as_ref())?;
     Ok(write_slot(overlay, &slot)?)
 }
 

@@ -1,7 +1,6 @@
 //! The operator's settings for a module: how changes are merged, and what the defaults are.
 
 use bytes::Bytes;
-use instar_config::Environment;
 use instar_runtime::Rejection;
 use prost::Message;
 use proto::instar::v1::{ModulePermission, ModuleSettings};
@@ -45,13 +44,8 @@ impl Settings {
 pub(super) fn merge(
     stored: Option<ModuleSettings>,
     changes: Option<&ModuleSettings>,
-    environment: Environment,
 ) -> Result<Option<ModuleSettings>, Rejection> {
-    let Some(mut changes) = changes.cloned() else { return Ok(stored) };
-    if !environment.rules().modules.has_mounts {
-        // Members that run an older binary do not see the field.
-        changes.mount = None;
-    }
+    let Some(changes) = changes.cloned() else { return Ok(stored) };
     check(&changes)?;
     let stored = stored.unwrap_or_default();
     let budget = |changed: Option<u64>, stored| changed.or(stored).filter(|it| *it != 0);
@@ -111,21 +105,17 @@ mod tests {
         let (config, fuel) = (Some(Bytes::from_static(b"rules")), Some(7));
         let stored = ModuleSettings { config, fuel, query_fuel: Some(9), ..Default::default() };
         let changes = ModuleSettings { fuel: Some(0), warn_only: Some(true), ..Default::default() };
-        let merged = merge(Some(stored), Some(&changes), Environment::NEWEST);
+        let merged = merge(Some(stored), Some(&changes));
         let merged = Settings::of(merged.unwrap().as_ref());
         assert_eq!((&*merged.config, merged.warn_only), (&b"rules"[..], true));
         assert_eq!((merged.fuel, merged.query_fuel), (MODULE_DEFAULT_FUEL, 9));
-        assert_eq!(
-            merge(None, None, Environment::V4),
-            Ok(None),
-            "older environments store no settings"
-        );
+        assert_eq!(merge(None, None), Ok(None), "a digest covers whether a slot has settings");
     }
 
     #[test]
     fn refusal_names_the_flag_the_figure_and_the_limit() {
         let changes = ModuleSettings { memory_bytes: Some(1 << 30), ..Default::default() };
-        let message = merge(None, Some(&changes), Environment::NEWEST).unwrap_err().message;
+        let message = merge(None, Some(&changes)).unwrap_err().message;
         assert_eq!(message, "instar: --memory has 1073741824 bytes, and the limit is 536870912");
     }
 }

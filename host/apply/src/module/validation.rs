@@ -14,7 +14,7 @@ use super::active::environment_of;
 use super::commands::module_slot;
 use super::query::ask;
 use super::settings::{self, Settings};
-use crate::command::{FAILED_PRECONDITION, INVALID_ARGUMENT, reject};
+use crate::command::{INVALID_ARGUMENT, reject};
 use crate::limits::MODULE_DEFAULT_FUEL;
 
 /// The query in which a module lists the prefixes of its configuration. `init` cannot check them:
@@ -77,27 +77,15 @@ pub fn check_module_settings(
         settings::check_for_version_1(changes)?;
     }
     let environment = environment_of(&**view)?;
-    let rules = &environment.rules().modules;
-    if changes.is_some_and(|it| it.mount.is_some()) && !rules.has_mounts {
-        let message = "mounts need a finalised upgrade: run `instarctl upgrade finalise`";
-        return Err(reject(FAILED_PRECONDITION, message).into());
-    }
-    let settings = Settings::of(settings::merge(stored, changes, environment)?.as_ref());
+    let settings = Settings::of(settings::merge(stored, changes)?.as_ref());
     let code = module.configure(&settings.config, settings.memory_bytes, environment)?;
 
     let prefixes: Vec<Prefix> =
         ask(view, registry, &code, grants, PREFIXES_QUERY, 0, MODULE_DEFAULT_FUEL)?
             .unwrap_or_default();
     prefixes.iter().try_for_each(|prefix| check_prefix(&description.name, prefix, grants))?;
-    let checked: Checked =
-        ask(view, registry, &code, grants, DESCRIBE_QUERY, 0, MODULE_DEFAULT_FUEL)?
-            .unwrap_or_default();
-    if checked.has_activation_hook && !rules.has_activation_hooks {
-        let message = "this module has an activation hook, which needs a finalised upgrade: run \
-                       `instarctl upgrade finalise`";
-        return Err(reject(FAILED_PRECONDITION, message).into());
-    }
-    Ok(checked)
+    let checked = ask(view, registry, &code, grants, DESCRIBE_QUERY, 0, MODULE_DEFAULT_FUEL)?;
+    Ok(checked.unwrap_or_default())
 }
 
 fn check_prefix(module: &str, needed: &Prefix, grants: &[Bytes]) -> Result<(), Rejection> {

@@ -19,7 +19,7 @@ use proto::instar::v1::{FailurePolicy, ModuleSettings};
 use proto::instar::{kv, log as pb};
 
 use crate::host_table::MachineDigest;
-use crate::machine::{environment, schema};
+use crate::machine::schema;
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 
@@ -244,11 +244,7 @@ impl Log {
     pub fn activate(&mut self, digest: MachineDigest, expected: MachineDigest) -> u64 {
         let expected_active = Bytes::copy_from_slice(&expected);
         let digest = Bytes::copy_from_slice(&digest);
-        self.host(Kind::Activate(pb::Activate {
-            without_voters: Vec::new(),
-            digest,
-            expected_active,
-        }))
+        self.host(Kind::Activate(pb::Activate { digest, expected_active, ..Default::default() }))
     }
 
     pub fn roll_back(&mut self, expected: MachineDigest) -> u64 {
@@ -355,7 +351,13 @@ impl Log {
     }
 }
 
+/// The command as the release with that environment proposed it.
 fn settle(from: Option<Environment>, to: Environment) -> pb::Settle {
-    let environment = from.map(|from| from.to_string()).unwrap_or_default();
-    environment::command(&pb::Slots { environment, ..pb::Slots::default() }, to)
+    let architecture = if to.rules().pins_architecture { instar_config::ARCHITECTURE } else { "" };
+    pb::Settle {
+        environment: to.to_string(),
+        expected: from.map(|from| from.to_string()).unwrap_or_default(),
+        architecture: architecture.to_owned(),
+        upgrade: None,
+    }
 }

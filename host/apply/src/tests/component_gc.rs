@@ -163,18 +163,3 @@ fn only_unused_module_uploads_are_discarded() {
     }
     assert_eq!(remaining(&mut replica, &mut log), sorted([machine, previous, current, other]));
 }
-
-/// Release 0.5.0 decodes the command as one without a kind.
-#[test]
-fn discarding_is_unknown_in_released_environments() {
-    let mut replica = Replica::new(1, machines());
-    let mut log = Log::new();
-    log.settle(None, Environment::V10);
-    let unused = log.put_module(&version(1), "hostile");
-    let discarded = log.discard_upload(unused);
-    let unknown = log.host_command(None);
-    replica.apply_to(&log, unknown);
-    assert!(replica.rejection(discarded).is_some());
-    assert_eq!(replica.rejection(discarded), replica.rejection(unknown));
-    assert_eq!(remaining(&mut replica, &mut log), [unused]);
-}

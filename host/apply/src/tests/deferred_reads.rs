@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::Environment::{self, V6, V7};
+use instar_config::Environment::{self, V6, V8};
 use instar_runtime::{Budgets, ComponentRegistry, Machine, Outcome};
 use instar_storage::View;
 use parking_lot::Mutex;
@@ -122,7 +122,7 @@ fn completed_responses_equal_those_without_deferred_reads() {
     let seed = seed.unwrap_or_else(rand::random);
     println!("INSTAR_SEED={seed}");
     let shared = machines_with(Budgets::PINNED);
-    let [direct, deferred] = [V6, V7].map(|environment| responses(&shared, environment, seed));
+    let [direct, deferred] = [V6, V8].map(|environment| responses(&shared, environment, seed));
     assert_eq!(direct.len(), deferred.len());
     for (at, (direct, deferred)) in direct.iter().zip(&deferred).enumerate().skip(1) {
         assert!(direct.0.is_some() && !direct.1, "command {at} was rejected or deferred");

@@ -1,7 +1,7 @@
 //! The switch from one execution environment to the next, and the digests that each one is pinned
 //! to.
 
-use instar_config::Environment::{V3, V4, V8, V9};
+use instar_config::Environment::{V3, V6, V8, V9};
 use instar_raft::status::OutOfService;
 use instar_runtime::OUT_OF_FUEL;
 use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, LeaseGrantRequest};
@@ -55,7 +55,7 @@ fn version_3_matches_the_released_digests() {
 /// Requests that the host, the machine and a module's fault reject with the same codes but
 /// different texts.
 #[test]
-fn version_4_digests_ignore_rejection_texts() {
+fn later_digests_ignore_rejection_texts() {
     let shared = machines();
     let run = |environment, (module, request, fault): (&str, &InternalRaftRequest, &str)| {
         let mut replica = Replica::new(1, shared.clone());
@@ -75,7 +75,7 @@ fn version_4_digests_ignore_rejection_texts() {
     let lease_grant = Some(LeaseGrantRequest { id: 1, ttl: i64::MAX });
     let too_long = InternalRaftRequest { lease_grant, ..InternalRaftRequest::default() };
     let (one, other) = (("a", &future, "huge-answer"), ("b", &too_long, "huge-rejection"));
-    let ((digest, texts), (other_digest, other_texts)) = (run(V4, one), run(V4, other));
+    let ((digest, texts), (other_digest, other_texts)) = (run(V6, one), run(V6, other));
     assert!(texts.iter().zip(&other_texts).all(|(a, b)| a != b), "{texts:?} {other_texts:?}");
     assert_eq!(digest, other_digest);
     assert_ne!(run(V3, one).0, run(V3, other).0);
@@ -92,9 +92,9 @@ fn members_switch_at_the_same_entry_and_never_back() {
     log.activate_with("hostile", digest, "/hostile/", FailurePolicy::Ignore);
     let before = log.put("/hostile/key", "admit:panic");
     log.put_all(&["/leased".to_owned()], "no such lease", 7);
-    let switch = log.settle(Some(V3), V4);
+    let switch = log.settle(Some(V3), V6);
     log.put_all(&["/leased".to_owned()], "no such lease", 7);
-    let back = log.settle(Some(V4), V3);
+    let back = log.settle(Some(V6), V3);
     for _ in 1..MODULE_FAILURES {
         log.put("/hostile/key", "admit:panic");
     }
@@ -110,7 +110,7 @@ fn members_switch_at_the_same_entry_and_never_back() {
     let first = &replicas[0];
     assert!(first.rejection(before).is_some(), "version 3 knows no failure policy");
     assert!(first.rejection(back).is_some(), "a leader with the old binary undid the switch");
-    assert_eq!(slots(&*first.view()).expect("slots").environment, V4.name());
+    assert_eq!(slots(&*first.view()).expect("slots").environment, V6.name());
     let slot = module_slots(&*first.view()).expect("slots").remove(0);
     assert!(!slot.enabled, "a module that was active keeps its behaviour");
     assert_eq!(slot.last_failure, "fault:panic");
@@ -134,7 +134,7 @@ fn member_with_another_architecture_catches_up_once_any_will_do() {
 fn member_with_another_architecture_stalls() {
     let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
-    let switch = log.settle_elsewhere(V4);
+    let switch = log.settle_elsewhere(V6);
     log.put("/key", "value");
     replica.apply_to(&log, log.last_index());
     assert_eq!(replica.applied_index(), switch - 1);

@@ -1,7 +1,7 @@
 //! Whatever could be written can be deleted in one entry. The budgets of these tests pay for about
 //! 7,000 keys.
 
-use instar_config::Environment::{self, V6, V7};
+use instar_config::Environment::{self, V6, V8};
 use instar_runtime::{BUILT_IN, Budgets};
 use instar_storage::Tables;
 use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
@@ -53,7 +53,7 @@ fn lease_that_could_not_expire_does_so_after_the_upgrade() {
     assert_eq!(replica.active(), old);
     assert!(replica.rejection(stuck).is_some());
     let before = revision(&replica);
-    log.settle(Some(V6), V7);
+    log.settle(Some(V6), V8);
     let expiry = log.expire(&[(LEASE, granted)]);
     replica.apply_to(&log, expiry);
     assert_eq!(replica.rejection(expiry), None);
@@ -64,7 +64,7 @@ fn lease_that_could_not_expire_does_so_after_the_upgrade() {
 fn large_delete_has_one_result_however_it_is_batched() {
     let shared = machines();
     let mut replicas = [1, 2].map(|id| Replica::new(id, shared.clone()));
-    let mut log = start(V7);
+    let mut log = start(V8);
     log.grant(LEASE);
     fill(&mut log, KEYS, 0);
     let delete = log.delete("/many/", "/many0");
@@ -82,7 +82,7 @@ fn large_delete_has_one_result_however_it_is_batched() {
 #[test]
 fn prefix_event_stands_for_the_events_that_it_replaces() {
     let shared = machines();
-    let digests = [V6, V7].map(|environment| {
+    let digests = [V6, V8].map(|environment| {
         let (mut replica, mut log) = (Replica::new(1, shared.clone()), start(environment));
         let granted = [1, 2].map(|id| (id, log.grant(id)));
         log.put_all(&["/first".to_owned()], "value", 1);
@@ -97,7 +97,7 @@ fn prefix_event_stands_for_the_events_that_it_replaces() {
 
 #[test]
 fn delete_may_write_more_bytes_than_other_entries() {
-    let (mut replica, mut log) = (Replica::new(1, machines()), start(V7));
+    let (mut replica, mut log) = (Replica::new(1, machines()), start(V8));
     // A delete writes each key four times.
     let name = "k".repeat(1 << 20);
     for number in 0..=ENTRY_WRITE_BYTES >> 22 {
@@ -112,7 +112,7 @@ fn delete_may_write_more_bytes_than_other_entries() {
 #[test]
 fn longest_keys_can_be_deleted_and_compacted_and_no_longer_one_can_be_put() {
     let machines = machines_with(Budgets::PINNED);
-    let (mut replica, mut log) = (Replica::new(1, machines), start(V7));
+    let (mut replica, mut log) = (Replica::new(1, machines), start(V8));
     let keys = ["k".repeat(ROW_KEY_BYTES), format!("\0\0{}", "k".repeat(ROW_KEY_BYTES - 19))];
     let too_long = log.put(&"k".repeat(ROW_KEY_BYTES + 1), "");
     let accepted = keys.map(|key| [log.put(&key, ""), log.delete(&key, "")]);

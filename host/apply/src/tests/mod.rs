@@ -5,6 +5,7 @@ mod component_gc;
 mod costs;
 mod deferred_reads;
 mod disk_faults;
+mod earlier_rules;
 mod environments;
 mod failure_policies;
 mod fake_cluster;
@@ -21,6 +22,7 @@ mod random_modules;
 mod random_requests;
 mod random_upgrades;
 mod snapshots;
+mod upgrade_steps;
 mod whole_state;
 
 use crate::testing::fake_log::{self, Log};

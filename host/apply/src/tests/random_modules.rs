@@ -180,7 +180,7 @@ impl Run {
         let mut members = Members::new(seed, machines);
         let environment = match seed % 4 {
             0 => Environment::V3,
-            1 => Environment::V4,
+            1 => Environment::V6,
             _ => Environment::NEWEST,
         };
         members.log.settle(None, environment);
@@ -209,7 +209,7 @@ impl Run {
 
     fn step(&mut self) -> Step {
         let random = &mut self.members.random;
-        let which = if self.environment.rules().modules.has_version_2() {
+        let which = if self.environment >= Environment::V6 {
             random.random_range(0..MODULES.len())
         } else {
             HOSTILE

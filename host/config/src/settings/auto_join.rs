@@ -27,7 +27,7 @@ impl AutoJoin {
         given: &FlagValues,
         has_discovery: bool,
     ) -> Result<Option<Self>, ConfigError> {
-        let new_address_delay = delay(text(given, DELAY))?;
+        let new_address_delay = delay_or_never(given, DELAY)?;
         if !boolean(given, "auto-join") {
             return match [REPLACE_ONLY, REPLICA].into_iter().find(|flag| boolean(given, flag)) {
                 Some(flag) => Err(ConfigError::NeedsAutoJoin(flag)),
@@ -46,13 +46,18 @@ impl AutoJoin {
     }
 }
 
-fn delay(text: String) -> Result<Option<Duration>, ConfigError> {
+/// Reads a flag whose value is a duration, or `never`.
+pub(super) fn delay_or_never(
+    given: &FlagValues,
+    flag: &'static str,
+) -> Result<Option<Duration>, ConfigError> {
+    let text = text(given, flag);
     match parse_duration(&text).map(u64::try_from) {
         Ok(Ok(nanoseconds)) => Ok(Some(Duration::from_nanos(nanoseconds))),
         _ if text == "never" => Ok(None),
         _ => {
             let reason = "write a duration such as 5m, or never".to_owned();
-            Err(ConfigError::Value { flag: DELAY, text, reason })
+            Err(ConfigError::Value { flag, text, reason })
         }
     }
 }

@@ -10,6 +10,7 @@ mod discovery;
 mod section;
 mod security;
 mod unused;
+mod upgrades;
 
 pub(super) use self::section::Section;
 use super::value::{Kind, Value, ValueError};
@@ -77,9 +78,17 @@ impl Flag {
 
 /// All flags.
 pub(super) fn all() -> impl Iterator<Item = &'static Flag> {
-    [FLAGS, discovery::FLAGS, security::FLAGS, archive::FLAGS, unused::FLAGS, deprecated::FLAGS]
-        .into_iter()
-        .flatten()
+    [
+        FLAGS,
+        upgrades::FLAGS,
+        discovery::FLAGS,
+        security::FLAGS,
+        archive::FLAGS,
+        unused::FLAGS,
+        deprecated::FLAGS,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// Looks up a flag by name, without dashes.
@@ -386,15 +395,6 @@ pub(super) static FLAGS: &[Flag] = &[
         Boolean,
         "true",
         "Reject membership changes that would risk losing the quorum.",
-    ),
-    flag(
-        "machine-upgrades",
-        Clustering,
-        Boolean,
-        "false",
-        "Allow clients to replace the state machine (`instarctl machine`) even if this member \
-         serves clients on non-loopback addresses. This gives those clients full control over \
-         the data.",
     ),
     flag(
         "max-learners",

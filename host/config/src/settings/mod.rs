@@ -160,6 +160,8 @@ pub struct Config {
     pub strict_reconfig_check: bool,
     /// Whether clients may replace the state machine even over non-loopback addresses.
     pub machine_upgrades: bool,
+    /// How long all members must serve before an upgrade begins. `None` holds the upgrade.
+    pub auto_finalise_delay: Option<Duration>,
     pub max_learners: u32,
     pub placement: Placement,
     /// 0: etcd's default of 2 GiB; negative: no quota.
@@ -362,6 +364,7 @@ impl Config {
             force_new_cluster: boolean(given, "force-new-cluster"),
             strict_reconfig_check: boolean(given, "strict-reconfig-check"),
             machine_upgrades: boolean(given, "machine-upgrades"),
+            auto_finalise_delay: auto_join::delay_or_never(given, "auto-finalise-delay")?,
             max_learners: unsigned32(given, "max-learners"),
             placement: Placement::read(given, &mut notices)?,
             quota_backend_bytes: signed(given, "quota-backend-bytes"),

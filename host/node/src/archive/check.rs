@@ -41,7 +41,7 @@ pub fn chain(uploader: &Uploader, end: &Object, had_base: bool) -> Result<ChainS
     let mut objects = store.list_nonempty(&format!("{chain}/log"), Some(&start))?;
     objects.push(base.clone());
     let range = ArchivedLog::new(objects).ranges().pop().expect("a base begins a range");
-    // Before `upgrade finalise`, a name does not say who can decrypt its object.
+    // Until the cluster has a history ID, a name does not say who can decrypt its object.
     let is_readable = |it: &Object| it.is_encrypted == own.is_encrypted && own.history.is_none();
     if !range.segments.iter().chain([&base]).all(|it| has_own_keys(it) || is_readable(it)) {
         return Ok(ChainState::NeedsBase { restorable: None, loss: None });

@@ -45,14 +45,6 @@ pub fn history(view: &View) -> io::Result<Option<History>> {
     Ok(Some(History { id: history.id, ancestor: has_ancestor.then_some(ancestor) }))
 }
 
-/// Whether a state is about to get a history, as that of a new or restored cluster is.
-pub fn awaits_history(view: &View) -> io::Result<bool> {
-    let slots = instar_apply::slots(view).map_err(io::Error::other)?;
-    let will_record = slots.environment.is_empty()
-        || instar_apply::environment_of(&slots).rules().records_history;
-    Ok(will_record && history(view)?.is_none())
-}
-
 /// Identifies a set of public keys. `None` if it is empty.
 pub fn recipients(keys: &[String]) -> Option<u32> {
     let mut keys = Vec::from_iter(keys.iter().map(|key| key.to_ascii_lowercase()));

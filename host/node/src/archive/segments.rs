@@ -237,7 +237,7 @@ impl Segments {
                 self.runtime.block_on(source.handle.propose_for_host(Command::PutTokenKey(key)))?;
             }
             let may_wait = self.ends.is_empty() && leads_since.elapsed() < HISTORY_WAIT;
-            if may_wait && naming::awaits_history(&source.views.latest())? {
+            if may_wait && naming::history(&source.views.latest())?.is_none() {
                 return Ok(None);
             }
         }

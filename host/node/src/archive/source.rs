@@ -95,7 +95,6 @@ impl Uploader {
         let end = Point { index: state.applied_index(), revision, time_ms: wall_time_ms() };
         let mut object = Object::new(chain.clone(), kind, end);
         object.is_encrypted = self.recipients.encrypt();
-        // Members of earlier releases ignore names of format 2. A cluster with a history has none.
         if let Some(history) = naming::history(view)? {
             object.recipients = naming::recipients(&self.config.recipients);
             object.history = (kind == Kind::Base).then_some(history);

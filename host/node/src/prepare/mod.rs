@@ -22,8 +22,8 @@ use bytes::Bytes;
 use instar_apply::auth_state;
 use instar_apply::handles::Handle;
 use instar_apply::host_table::{self, MachineDigest, is_whole};
+use instar_apply::machine::schema;
 use instar_apply::machine::upload_views::UploadViews;
-use instar_apply::machine::{environment, schema};
 use instar_apply::stall::Backoff;
 use instar_config::logging;
 use instar_env::thread::spawn_blocking;
@@ -154,12 +154,10 @@ impl Preparer {
                 let backoff = results.remove(digest).and_then(|before| before.backoff);
                 results.extend(self.prepare(digest, backoff).await?.map(|it| (*digest, it)));
             }
-            let view = self.views.latest();
-            let rules = environment::of(&host_table::slots(&*view)?).rules();
-            let reported = host_table::readiness(&*view, digest)?.remove(&self.own_id);
-            drop(view);
+            let reported =
+                host_table::readiness(&*self.views.latest(), digest)?.remove(&self.own_id);
             if let Some(prepared) = results.get_mut(digest)
-                && let Some(ready) = prepared.report(rules)
+                && let Some(ready) = prepared.report()
                 && reported.as_ref() != Some(&ready)
             {
                 all_reported &= self.report(ready).await;
@@ -269,33 +267,27 @@ impl Preparer {
         );
         let ready = pb::Ready { knows_authentication, ..described(description) };
         // A restart or a snapshot install is no reason to repeat a dry run that has ended.
-        let results = upload_view.is_none().then_some(results);
+        let results = if upload_view.is_none() { results } else { Vec::new() };
         let view = upload_view.unwrap_or_else(|| self.views.latest());
         let stage = self.begin_dry_run(machine, &ready, view, recent, results);
         Ok((ready, stage))
     }
 
-    /// `results` is `None` if the component has just been uploaded.
+    /// `results` is empty if the component has just been uploaded.
     fn begin_dry_run(
         &self,
         machine: Machine,
         ready: &pb::Ready,
         view: Arc<View>,
         recent: replay::Recent,
-        results: Option<Vec<pb::Ready>>,
+        results: Vec<pb::Ready>,
     ) -> Stage {
         let skipped = Stage::Reported(Report::default());
         let Some((slots, active)) = slots_and_machine(&self.registry, &view) else {
             return skipped;
         };
         let trusted = if slots.on_probation { &slots.previous[..] } else { &active.digest() };
-        // Without reports of dry runs, every start would repeat that of the machine on probation.
-        let would_repeat = results.is_some()
-            && active.digest() == machine.digest()
-            && !environment::of(&slots).rules().guards_probation;
-        let results = results.unwrap_or_default();
-        if would_repeat
-            || trusted == machine.digest()
+        if trusted == machine.digest()
             || schema::check_successor(&slots, active.description(), ready).is_err()
         {
             return skipped;

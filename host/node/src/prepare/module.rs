@@ -78,6 +78,6 @@ fn warning(slot: &pb::ModuleSlot) -> Option<String> {
     }
     Some(format!(
         "the module {name:?} has no failure policy, so {MODULE_FAILURES} failing requests in a row from any client \
-             disable it; once the upgrade is finalised, run `instarctl module activate {name} --on-failure reject`"
+             disable it; run `instarctl module activate {name} --on-failure reject`"
     ))
 }

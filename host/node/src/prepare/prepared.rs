@@ -1,7 +1,6 @@
 //! The result of compiling and dry-running one component on this member, and the readiness report made from it.
 
 use instar_apply::stall::Backoff;
-use instar_config::Rules;
 use proto::instar::log as pb;
 use proto::instar::v1::dry_run::Status;
 
@@ -66,9 +65,8 @@ impl Prepared {
         self.stage = Stage::Refused(refusal);
     }
 
-    /// The readiness report, or `None` if it is not due yet. It lacks the fields that members in this
-    /// environment may not know, and would drop.
-    pub fn report(&mut self, rules: &Rules) -> Option<pb::Ready> {
+    /// The readiness report, or `None` if it is not due yet.
+    pub fn report(&mut self) -> Option<pb::Ready> {
         let Report { mut dry_run, rehearsal } = match &self.stage {
             Stage::Compiled => return Some(self.ready.clone()),
             Stage::Refused(refusal) => {
@@ -79,7 +77,7 @@ impl Prepared {
                 Ok(report) => report,
                 Err(refusal) => {
                     self.refuse(refusal);
-                    return self.report(rules);
+                    return self.report();
                 }
             },
         };
@@ -87,14 +85,11 @@ impl Prepared {
         detail.truncate(detail.floor_char_boundary(limits::REJECTION_MESSAGE_BYTES));
         dry_run.upload = self.inputs.upload;
         dry_run.schema_version = self.inputs.rows_schema.unwrap_or(0);
-        if !rules.tries_migrations_under_load {
-            dry_run.migration_load = None;
-        }
         let has_failed = dry_run.status() == Status::Failed;
         Some(pb::Ready {
             refusal: if has_failed { dry_run.detail.clone() } else { String::new() },
             rehearsal: rehearsal.filter(|_| !has_failed),
-            dry_run: rules.guards_probation.then_some(dry_run),
+            dry_run: Some(dry_run),
             ..self.ready.clone()
         })
     }

@@ -11,7 +11,7 @@
 //! - Each entry runs as on probation. The machine fails if it would be rolled back.
 //! - The state already includes those entries, so most of their comparisons fail, and their puts create no key. To
 //!   exercise that code too, each transaction runs once more without its comparisons, and some puts run again after
-//!   a delete. These extra runs are left out of the digest, which must match that of earlier releases.
+//!   a delete. These extra runs are left out of the digest, which must match that of the previous release.
 //! - Then one instance runs all the entries, as it would after `finalise`, when batch sizes differ
 //!   between members. A different result means that the machine wrongly keeps state in memory.
 
@@ -23,12 +23,12 @@ use std::time::Instant;
 use bytes::Bytes;
 use instar_apply::entries::command_of;
 use instar_apply::machine::probation::Regression;
+use instar_apply::machine::readable;
 use instar_apply::machine::trial::Trial;
 use instar_apply::machine::trial::load::SAMPLES;
 use instar_apply::machine::trial::recent::reauthenticated;
 use instar_apply::machine::trial::requests::{etcd_request, recreating, without_comparisons};
 use instar_apply::machine::whole_state::{Progress, Unproven};
-use instar_apply::machine::{environment, readable};
 use instar_env::thread::spawn_blocking;
 use instar_raft::log::store::LogStore;
 use instar_raft::types::Entry;
@@ -76,16 +76,10 @@ pub fn last_commands(
     first: u64,
     view: &View,
 ) -> io::Result<Vec<instar_runtime::Entry>> {
-    let rules = environment::of(&instar_apply::slots(view).map_err(io::Error::other)?).rules();
     let applied_state = view.applied_state();
     let last = applied_state.applied_index();
-    let mut indices = Vec::from_iter(first_replayed(applied_state).max(first)..=last);
-    // Members of earlier releases replay the oldest, and their digests are compared with this one's.
-    if rules.replays_newest_requests {
-        indices.reverse();
-    }
     let (mut commands, mut bytes) = (Vec::new(), 0);
-    for index in indices {
+    for index in (first_replayed(applied_state).max(first)..=last).rev() {
         let Some(entry) = log(index)? else { return Ok(Vec::new()) };
         if let Some(command) = command_of(&entry).filter(|command| !command.for_host) {
             bytes += command.request.len();
@@ -95,9 +89,7 @@ pub fn last_commands(
             break;
         }
     }
-    if rules.replays_newest_requests {
-        commands = commands.iter().rev().map(reauthenticated).collect();
-    }
+    let commands = commands.iter().rev().map(reauthenticated);
     let time_ms = applied_state.time_ms;
     let renumbered = |(index, command)| instar_runtime::Entry { index, time_ms, command };
     Ok((last + 1..).zip(commands).map(renumbered).collect())
@@ -143,14 +135,12 @@ pub fn replay(
         let outcome = trial.commit(applied)?.pop().ok_or(LocalFailure::Broken)?;
         is_reached[*at] |=
             alone.len() < counted && is_carried_out(&command.command, &outcome, revision);
-        // A member of an earlier release would stop here.
         is_comparable &= outcome.fault.is_none() && fuel <= machine.probation_fuel();
         alone.push(outcome);
         if progress(alone.len() as u64, all.len() as u64).is_break() {
             return Err(Unproven::Cancelled);
         }
         if rows_written >= limits::REPLAYED_ROWS {
-            // Earlier releases count a row only once, and so stop later.
             is_comparable &= alone.len() >= commands.len();
             break;
         }

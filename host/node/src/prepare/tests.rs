@@ -298,26 +298,24 @@ fn stale_dry_run_blocks_activation() {
 
 /// Only some large commands are replayed, and the others are not read.
 #[test]
-fn replayed_commands_depend_on_the_environment() {
+fn newest_commands_are_replayed() {
     let value = "x".repeat(limits::REPLAYED_BYTES / 4);
-    for (environment, expected) in [(Environment::V10, "0123"), (Environment::V11, "4567")] {
-        let mut log = Log::new();
-        log.settle(None, environment);
-        for number in 0..8 {
-            log.put(&number.to_string(), &value);
-        }
-        let mut replica = Replica::new(1, machines());
-        replica.apply_to(&log, log.last_index());
-        let read = |at: u64| {
-            assert_eq!(at + 4 > log.last_index(), environment == Environment::V11, "entry {at}");
-            Ok(log.entries(at, at).pop())
-        };
-        let commands = last_commands(read, 0, &replica.view()).expect("a log");
-        let indices = commands.iter().map(|it| it.index - log.last_index());
-        assert!(indices.eq(1..=4), "they are renumbered to follow the state");
-        let puts = commands.iter().filter_map(|it| etcd_request(&it.command)?.put);
-        assert_eq!(Vec::from_iter(puts.flat_map(|it| it.key)), expected.as_bytes());
+    let mut log = Log::new();
+    log.settle(None, Environment::NEWEST);
+    for number in 0..8 {
+        log.put(&number.to_string(), &value);
     }
+    let mut replica = Replica::new(1, machines());
+    replica.apply_to(&log, log.last_index());
+    let read = |at: u64| {
+        assert!(at + 4 > log.last_index(), "entry {at}");
+        Ok(log.entries(at, at).pop())
+    };
+    let commands = last_commands(read, 0, &replica.view()).expect("a log");
+    let indices = commands.iter().map(|it| it.index - log.last_index());
+    assert!(indices.eq(1..=4), "they are renumbered to follow the state");
+    let puts = commands.iter().filter_map(|it| etcd_request(&it.command)?.put);
+    assert_eq!(Vec::from_iter(puts.flat_map(|it| it.key)), b"4567");
 }
 
 #[test]

@@ -313,7 +313,7 @@ fn run(
             NodeOptions {
                 raft: options,
                 slow_apply: Duration::from_secs(1),
-                about: Default::default(),
+                upgrade: Default::default(),
             },
             log,
             replica,

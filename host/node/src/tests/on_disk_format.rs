@@ -88,7 +88,7 @@ fn host_table_rows_match_the_documented_format() {
 #[test]
 fn digest_chain_matches_the_documented_format() {
     check_chain(Environment::V3, &[&9_u32.to_le_bytes(), b"no"]);
-    check_chain(Environment::V4, &[&9_u32.to_le_bytes()]);
+    check_chain(Environment::V6, &[&9_u32.to_le_bytes()]);
 }
 
 /// `hashed` lists the fields that the digest covers for a rejection with code 9 and the text "no".

@@ -68,6 +68,7 @@ fn dry_run_is_repeated_after_a_schema_change() {
         without_voters: Vec::new(),
         digest: next.clone(),
         expected_active: first,
+        is_upgrade: false,
     };
     cluster.propose_for_host(0, Kind::Activate(activate));
     cluster.propose_for_host(0, Kind::Finalise(log_pb::Finalise { expected_active: next }));

@@ -67,6 +67,7 @@ fn stalled_member_keeps_replicating_and_recovers() {
             without_voters: Vec::new(),
             digest: Bytes::copy_from_slice(&next),
             expected_active: Bytes::copy_from_slice(&first),
+            is_upgrade: false,
         }),
     );
     wait_until("the member is out of service", || cluster.out_of_service(stalled).is_some());

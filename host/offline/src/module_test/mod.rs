@@ -34,8 +34,7 @@ use self::reader::{TestReader, keys_by_lease};
 use self::wire::{Answer, Done, Export, Request};
 use crate::limits::{
     LOG_LINES_PER_CALL, MODULE_DEFAULT_FUEL, MODULE_DEFAULT_MEMORY_BYTES,
-    MODULE_DEFAULT_QUERY_FUEL, MODULE_FUEL, MODULE_MAX_FUEL, MODULE_MAX_MEMORY_BYTES,
-    MODULE_MAX_QUERY_FUEL,
+    MODULE_DEFAULT_QUERY_FUEL, MODULE_MAX_FUEL, MODULE_MAX_MEMORY_BYTES, MODULE_MAX_QUERY_FUEL,
 };
 
 /// The state machine's key table, named after etcd's bucket.
@@ -48,6 +47,8 @@ pub enum ModuleTestError {
     File { path: String, error: io::Error },
     #[error(transparent)]
     Module(#[from] RuntimeError),
+    #[error("the module is built for version 1 of the interface; build it with the current SDK")]
+    Version1,
     #[error(
         "unsupported request from the tests: {0}; use the SDK and the binaries of the same \
          release"
@@ -109,6 +110,9 @@ impl Harness {
         })?;
         let telemetry = Arc::<Telemetry>::default();
         let module = runtime.load_new_module(&component, &telemetry)?;
+        if module.description().interface == 1 {
+            return Err(ModuleTestError::Version1);
+        }
         let machine = runtime.load(BUILT_IN)?.in_environment(Environment::NEWEST);
         runtime.sweep(|digest| [machine.digest(), module.digest()].contains(digest));
         Ok(Self { machine, module, telemetry })
@@ -120,13 +124,12 @@ impl Harness {
 
     fn run(&self, request: Request) -> Result<Answer, ModuleTestError> {
         let first_line = self.telemetry.tail(self.name(), 0);
-        let (flag, budget) = self.fuel_budget(&request);
+        let (flag, budget) = Self::fuel_budget(&request);
         let mut fuel = budget;
         let ended = match self.configure(&request)? {
             Err(ended) => ended,
             Ok(module) => match self.run_hook(&module, request, &mut fuel)? {
                 Ok(done) => Ok(done),
-                Err(fault) if self.is_version_1() => Err(fault.to_string()),
                 Err(fault) => Err(fault.with_budget_advice(self.name(), flag, budget).to_string()),
             },
         };
@@ -137,14 +140,9 @@ impl Harness {
         Ok(Answer { ended, log, fuel: budget - fuel })
     }
 
-    fn is_version_1(&self) -> bool {
-        self.module.description().interface == 1
-    }
-
     /// The call's fuel, and the flag with which an operator sets it.
-    fn fuel_budget(&self, request: &Request) -> (&'static str, u64) {
+    fn fuel_budget(request: &Request) -> (&'static str, u64) {
         match request.export {
-            _ if self.is_version_1() => ("", MODULE_FUEL),
             Export::Query(..) => (
                 "--query-fuel",
                 budget(request.fuel, MODULE_DEFAULT_QUERY_FUEL, MODULE_MAX_QUERY_FUEL),
@@ -216,7 +214,7 @@ impl Harness {
         let keys = MachineReader {
             tables: state.view(),
             querier: SharedQuerier::new(&self.machine),
-            mode: if self.is_version_1() { ReadMode::Metered } else { ReadMode::Before(None) },
+            mode: ReadMode::Before(None),
             revision,
             origin: Origin::Client(None),
             wall_time_ms,

@@ -1,4 +1,4 @@
-//! Tests of the protocol, with modules of both interface versions.
+//! Tests of the protocol.
 
 use serde_json::{Value, json};
 
@@ -40,7 +40,7 @@ fn cluster_limits_and_isolation_apply() {
     let methods = ["remember", "remember", "half", "write-and-reject"];
     let ended = ["loop", "memory", "huge-answer", "panic"];
     let requests: Vec<Value> = methods.iter().chain(&ended).map(|it| call(it, "")).collect();
-    let responses = responses(::modules::HOSTILE, &requests);
+    let responses = responses(::modules::HOSTILE_V2, &requests);
     let done = |at: usize| &responses[at]["ended"]["Ok"];
     for (at, answer) in ["0", "0", "of it"].into_iter().enumerate() {
         assert_eq!(done(at)["answer"]["Ok"], json!(answer.as_bytes()), "{}", methods[at]);
@@ -52,7 +52,7 @@ fn cluster_limits_and_isolation_apply() {
     for (answer, how) in responses[methods.len()..].iter().zip(ended) {
         assert!(answer["ended"]["Err"].is_string(), "{how}: {answer}");
     }
-    assert_eq!(responses[methods.len()]["fuel"], MODULE_FUEL);
+    assert_eq!(responses[methods.len()]["fuel"], MODULE_DEFAULT_FUEL);
     let panic = responses.last().expect("a response")["log"].to_string();
     assert!(panic.contains("on demand"), "{panic}");
 }

@@ -113,7 +113,7 @@ impl Admission {
             .into());
         }
         if !cluster.architecture.is_empty() && cluster.architecture != request.architecture {
-            let remedy = "until you run `instarctl upgrade finalise`";
+            let remedy = "until all members are upgraded";
             return Err(format!("the cluster needs {} CPUs {remedy}", cluster.architecture).into());
         }
         let member_id = self.give_place(settings, request, joiner).await?;
@@ -146,9 +146,6 @@ impl Admission {
                 return Err(Refusal::NotAMember);
             }
             Place::New if settings?.only_replaces => return Err(ONLY_REPLACES.into()),
-            Place::New if request.is_replica && !self.has_replicas() => {
-                return Err("replicas need a finalised upgrade".into());
-            }
             Place::Replaces(id) | Place::Added(id) if self.answers(id).await => {
                 return Err(Refusal::StillAnswers(id));
             }
@@ -203,9 +200,7 @@ impl Admission {
         let claims_same_urls = claimed.all(|url| urls.contains(url));
         let connector = self.peers().connector().clone();
         let survey = Survey { connector, request: request.clone(), needs_machine: false };
-        // Before 0.5.0, a joiner neither expects a place nor identifies itself in its responses.
-        if claims_same_urls && request.expected_member_id.is_none()
-            || Bug::LiveMemberReplaced.is_planted()
+        if Bug::LiveMemberReplaced.is_planted()
             || survey.finds_itself(&Url::parse_valid(urls)).await
         {
             return Ok(());
@@ -227,10 +222,6 @@ impl Admission {
                  --auto-join-new-address-delay=never. {remedy}"
             ),
         }))
-    }
-
-    fn has_replicas(&self) -> bool {
-        self.handler.environment().is_some_and(|it| it.rules().has_placement)
     }
 
     async fn answers(&self, id: u64) -> bool {

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use instar_config::Url;
+use instar_config::{Url, release};
 use proto::instar::peer as pb;
 use proto::instar::peer::auto_join_client::AutoJoinClient;
 use proto::instar::peer::join_response::Outcome;
 
 use crate::limits;
 use crate::transport::channel::Channel;
+use crate::transport::client::describe;
 use crate::transport::connector::PeerConnector;
 use crate::transport::error::{DialError, PeerError, with_timeout};
 
@@ -28,14 +29,13 @@ pub enum Answer {
     Silent(String),
     /// It accepts connections, but requests fail with this error.
     Garbled(String),
-    /// It answers, but not this protocol: it runs etcd or an earlier release, or takes over from etcd.
+    /// It answers, but not this protocol: it runs etcd or a release that is too old, or takes over from etcd.
     Incompatible,
     /// The address leads to this member itself.
     Itself,
     /// It has never had data, and is ready to found this cluster.
     Empty {
         cluster_id: u64,
-        /// 0 from releases before 0.6.0.
         member_id: u64,
     },
     /// It cannot say yet, for this reason.
@@ -51,7 +51,7 @@ pub enum Answer {
 #[derive(Debug)]
 pub struct Running {
     pub cluster: pb::MembersResponse,
-    /// The member at the address that was asked. 0 from releases before 0.5.0.
+    /// The member at the address that was asked.
     pub responder_id: u64,
     /// Where its leader answers. If this is set, `cluster` is the leader's own response.
     pub leader_urls: Option<Vec<Url>>,
@@ -60,7 +60,7 @@ pub struct Running {
 impl Running {
     /// Whether this member may be the one that has responded. A stale name can lead to any other.
     pub fn may_be_from(&self, member_id: u64) -> bool {
-        [0, member_id].contains(&self.responder_id)
+        self.responder_id == member_id
     }
 }
 
@@ -110,14 +110,14 @@ impl Survey {
         // The membership of a forced copy still has the address of its original.
         let is_same = cluster.cluster_id == follower.cluster_id
             && cluster.history.zip(follower.history).is_none_or(|(one, other)| one == other);
-        let leads = cluster.leader_id == leader.id && [0, leader.id].contains(&cluster.member_id);
+        let leads = cluster.leader_id == leader.id && cluster.member_id == leader.id;
         let running =
             Running { cluster, responder_id: follower.member_id, leader_urls: Some(urls) };
         if is_same && leads { Some(running) } else { None }
     }
 
-    /// Asks whether the peer has data. Older releases reveal that only in response to a request to join, so
-    /// this sends one with a wrong token, on which no leader acts.
+    /// Asks whether the peer has data. Only the response to a request to join says that, so this sends
+    /// one with a wrong token, on which no leader acts.
     async fn ask_about_data(&self, channel: Channel) -> Answer {
         let request = pb::JoinRequest {
             token: format!("not {}", self.request.token),
@@ -191,6 +191,19 @@ async fn members(
     request: pb::MembersRequest,
 ) -> Result<pb::MembersResponse, PeerError> {
     Ok(channel.peer_client().members(request).await?.into_inner())
+}
+
+/// Whether the member that `identity` addresses says that it runs a release which is too old. A member
+/// that does not respond in time says nothing.
+pub async fn is_too_old(
+    connector: &Arc<PeerConnector>,
+    urls: &[Url],
+    identity: pb::Identity,
+) -> bool {
+    let described = with_timeout(connector.round_trip_timeout(), async {
+        describe(connector.channel(urls).await?.peer_client(), identity).await
+    });
+    described.await.is_ok_and(|it| release::is_too_old(&it.version))
 }
 
 /// Why a peer did not return its member list.

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use instar_config::Environment;
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::peer as pb;
 
@@ -28,9 +27,6 @@ pub trait PeerHandler: Send + Sync + 'static {
         requests: Vec<pb::LeaseAsk>,
         confirmed: ReadState,
     ) -> BoxFuture<'_, Option<pb::LeaseTimesResponse>>;
-
-    /// The execution environment of this member's state, once it has one.
-    fn environment(&self) -> Option<Environment>;
 
     /// What this binary supports.
     fn describe(&self) -> pb::DescribeResponse;

@@ -152,7 +152,11 @@ impl IdentityCheck {
             )));
         }
         if known.is_some() {
-            self.peers.state(from).note_contact();
+            let state = self.peers.state(from);
+            state
+                .check_release()
+                .map_err(|error| Status::failed_precondition(error.to_string()))?;
+            state.note_contact();
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ use crate::transport::client::{PeerError, Peers};
 /// The pings per peer. The fastest one counts, because the first may have to open the connection.
 const PINGS: usize = 2;
 
-/// Probes a member, which may be this one. `None` if it does not respond, or is too old.
+/// Probes a member, which may be this one. `None` if it does not respond.
 pub async fn of(peers: &Peers, id: u64) -> Option<ProbeResponse> {
     if id == peers.own_id() {
         return Some(own(peers).await);

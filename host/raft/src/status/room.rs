@@ -40,7 +40,7 @@ impl Default for ReportedRoom {
 impl ReportedRoom {
     const UNKNOWN: i64 = -1;
 
-    /// `bytes` is `None` if the peer runs an older release, which reports no room.
+    /// `bytes` is `None` if the room is unknown.
     pub fn set(&self, bytes: Option<u64>, budget: &DiskBudget) {
         let limit = bytes.map(|it| it.min(UNLIMITED_BYTES).cast_signed() + budget.charged_bytes());
         self.0.store(limit.unwrap_or(Self::UNKNOWN), Relaxed);

@@ -317,14 +317,13 @@ impl Peers {
         with_timeout(limit, self.digests(peer_id, &[])).await.map(drop)
     }
 
-    /// Asks a peer what its binary supports. `None` if that binary is too old to know the request.
-    pub async fn describe(&self, peer_id: u64) -> Result<Option<pb::DescribeResponse>, PeerError> {
-        let request = pb::DescribeRequest { identity: Some(self.identity(peer_id)) };
-        match self.client(peer_id, Purpose::Request).await?.describe(request).await {
-            Ok(response) => Ok(Some(response.into_inner())),
-            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
-            Err(status) => Err(status.into()),
-        }
+    /// Asks a peer what its binary supports. Until the next response, this member rejects a peer whose
+    /// release is too old.
+    pub async fn describe(&self, peer_id: u64) -> Result<pb::DescribeResponse, PeerError> {
+        let client = self.client(peer_id, Purpose::Request).await?;
+        let described = describe(client, self.identity(peer_id)).await?;
+        self.state(peer_id).note_release(&described.version);
+        Ok(described)
     }
 
     /// Fails unless a peer responds at its current URLs. A tunnel, or a connection to a former URL,
@@ -340,21 +339,21 @@ impl Peers {
         Err(PeerError::AtFormerUrl)
     }
 
-    /// Asks a peer for its status. `None` if its binary is too old to know the request.
-    pub async fn status_of(&self, peer_id: u64) -> Result<Option<StatusResponse>, PeerError> {
+    /// Asks a peer for its status.
+    pub async fn status_of(&self, peer_id: u64) -> Result<StatusResponse, PeerError> {
         self.check_urls(peer_id).await?;
         let request = pb::StatusRequest { identity: Some(self.identity(peer_id)) };
-        if_known(self.client(peer_id, Purpose::Request).await?.status(request).await)
+        Ok(self.client(peer_id, Purpose::Request).await?.status(request).await?.into_inner())
     }
 
-    /// Asks a peer for its load. `None` if its binary is too old to know the request.
+    /// Asks a peer for its load.
     pub async fn load_of(
         &self,
         peer_id: u64,
         request: pb::LoadRequest,
-    ) -> Result<Option<pb::LoadResponse>, PeerError> {
+    ) -> Result<pb::LoadResponse, PeerError> {
         let request = pb::LoadRequest { identity: Some(self.identity(peer_id)), ..request };
-        if_known(self.client(peer_id, Purpose::Request).await?.load(request).await)
+        Ok(self.client(peer_id, Purpose::Request).await?.load(request).await?.into_inner())
     }
 
     /// Asks a peer to measure its round trips.
@@ -368,16 +367,16 @@ impl Peers {
         Ok(self.client(peer_id, Purpose::Request).await?.probe(request).await?.into_inner())
     }
 
-    /// Asks a peer for its serving state. `None` if its binary is too old to know the request.
-    pub async fn quick_probe(&self, peer_id: u64) -> Result<Option<pb::ProbeResponse>, PeerError> {
+    /// Asks a peer for its serving state.
+    pub async fn quick_probe(&self, peer_id: u64) -> Result<pb::ProbeResponse, PeerError> {
         let identity = Some(self.identity(peer_id));
         let request = pb::ProbeRequest { identity, is_quick: true, ..Default::default() };
-        if_known(self.client(peer_id, Purpose::Request).await?.probe(request).await)
+        Ok(self.client(peer_id, Purpose::Request).await?.probe(request).await?.into_inner())
     }
 
     /// Whether a peer responds, and reports no fault of its own.
     pub async fn is_serving(&self, peer_id: u64) -> bool {
-        self.quick_probe(peer_id).await.is_ok_and(|probe| probe.is_none_or(|it| it.is_serving))
+        self.quick_probe(peer_id).await.is_ok_and(|probe| probe.is_serving)
     }
 
     /// Runs a query on the leader's state machine. `None` if it could not confirm its leadership.
@@ -429,10 +428,6 @@ impl Peers {
             let Some(Part::Header(header)) = first else {
                 return Err(DecodeError::Missing("header").into());
             };
-            // Older versions send what they have.
-            if header.last_log_id.is_none_or(|last| last.index < applied_index) {
-                return Err(PeerError::Behind(applied_index));
-            }
             progress.set_size(header.size_bytes);
             let parts = parts.map(move |message| {
                 if let Ok(pb::SnapshotRequest { part: Some(Part::Chunk(chunk)) }) = &message {
@@ -495,9 +490,6 @@ impl Peers {
             Ok(MoveOutcome::TimedOut) => Err(MoveLeaderError::TimedOut),
             Ok(MoveOutcome::NotLeader) => Err(MoveLeaderError::NotLeader),
             Ok(MoveOutcome::BadTransferee) => Err(MoveLeaderError::BadTransferee),
-            Err(status) if status.code() == tonic::Code::Unimplemented => {
-                Err(MoveLeaderError::NotForwarded("it runs an older binary".to_owned()))
-            }
             Err(status) => Err(failed(status.into())),
         }
     }
@@ -565,6 +557,10 @@ impl Peers {
         member: &Member,
         purpose: Purpose,
     ) -> Result<Channel, DialError> {
+        // Requests go on, so that this member learns when the peer is upgraded.
+        if purpose != Purpose::Request {
+            self.state(member_id).check_release()?;
+        }
         let link = self.link(member_id);
         link.check_move(&member.attributes().peer_urls, || self.callee(member_id, member));
         match link.channel(purpose) {
@@ -574,13 +570,14 @@ impl Peers {
     }
 }
 
-/// The response of a peer, or `None` if it does not know the request.
-fn if_known<T>(
-    response: Result<tonic::Response<T>, tonic::Status>,
-) -> Result<Option<T>, PeerError> {
-    match response {
-        Ok(response) => Ok(Some(response.into_inner())),
-        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
+/// The first release lacks the request, and so reports nothing.
+pub(crate) async fn describe(
+    mut client: PeerClient<Channel>,
+    identity: pb::Identity,
+) -> Result<pb::DescribeResponse, PeerError> {
+    match client.describe(pb::DescribeRequest { identity: Some(identity) }).await {
+        Ok(response) => Ok(response.into_inner()),
+        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(Default::default()),
         Err(status) => Err(status.into()),
     }
 }

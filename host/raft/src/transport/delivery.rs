@@ -168,7 +168,7 @@ mod tests {
         let harmless: [(&str, fn(u32, &mut Sample)); 6] = [
             ("idle", |_, it| it.acknowledged = 100),
             ("a slow link", |number, it| it.read_bytes = Some((number / 19).into())),
-            ("a slow disk, or an earlier release", |_, it| it.read_bytes = None),
+            ("a slow disk", |_, it| it.read_bytes = None),
             ("acknowledgements in flight", |number, it| {
                 it.acknowledged = (number / 19).into();
                 it.follower_acknowledged = it.acknowledged + 1;

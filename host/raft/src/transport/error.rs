@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use instar_config::release::TooOld;
 use instar_storage::{NoSpace, StorageError};
 use openraft::errors::{NetworkError, RPCError, StreamingError, Unreachable};
 use thiserror::Error;
@@ -26,6 +27,8 @@ pub enum DialError {
     /// The first request has failed, for example because another member has the address.
     #[error("{}", describe(.0))]
     Status(tonic::Status),
+    #[error(transparent)]
+    TooOld(#[from] TooOld),
 }
 
 impl DialError {
@@ -33,7 +36,7 @@ impl DialError {
     pub(super) fn clearest(errors: Vec<Self>) -> Self {
         let rank = |error: &Self| match error {
             Self::Status(status) if Rejection::of(status).is_some() => 0,
-            Self::Status(_) | Self::Http1 => 1,
+            Self::Status(_) | Self::Http1 | Self::TooOld(_) => 1,
             Self::NoUrl | Self::Io(_) | Self::Silent(_) => 2,
         };
         errors.into_iter().min_by_key(rank).unwrap_or(Self::NoUrl)

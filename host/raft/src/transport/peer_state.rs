@@ -11,6 +11,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use instar_config::release::{self, TooOld};
 use parking_lot::{Mutex, MutexGuard};
 use proto::instar::v1::ServingState;
 use tokio::sync::{Notify, watch};
@@ -36,6 +37,8 @@ pub struct PeerState {
     member_id: u64,
     has_connected: AtomicBool,
     is_in_other_cluster: AtomicBool,
+    /// From the last response to `describe`.
+    is_too_old: AtomicBool,
     is_reachable: watch::Sender<bool>,
     /// The first and the last failure since the last message from the peer.
     failures: Mutex<Option<(Instant, Instant)>>,
@@ -59,6 +62,7 @@ impl PeerState {
             member_id,
             has_connected: AtomicBool::new(false),
             is_in_other_cluster: AtomicBool::new(false),
+            is_too_old: AtomicBool::new(false),
             is_reachable: watch::Sender::new(true),
             failures: Mutex::default(),
             is_log_busy: watch::Sender::new(false),
@@ -70,6 +74,21 @@ impl PeerState {
             append_reset: Notify::new(),
             room: ReportedRoom::default(),
         }
+    }
+
+    /// Records the version that the peer reports. Logs when that is first found too old.
+    pub fn note_release(&self, version: &str) {
+        let was_too_old = self.is_too_old.swap(release::is_too_old(version), Ordering::Relaxed);
+        if !was_too_old && let Err(error) = self.check_release() {
+            tracing::error!(version, "rejecting a peer: {error}");
+        }
+    }
+
+    pub fn check_release(&self) -> Result<(), TooOld> {
+        if self.is_too_old.load(Ordering::Relaxed) {
+            return Err(TooOld { member: format!("{:x}", self.member_id) });
+        }
+        Ok(())
     }
 
     /// Records the result of a request. Logs the start and the end of an outage.

@@ -6,8 +6,7 @@
 use bytes::Bytes;
 use tonic::{Code, Status};
 
-/// Up to 0.4.0, two rejections differ from others with their code only in these parts of the message.
-/// Such peers also look for them in this version's messages.
+/// etcd's wording.
 const OTHER_CLUSTER_START: &str = "cluster ID mismatch: ";
 const REMOVED_BY_FORCE_END: &str = ", and has removed the former";
 
@@ -49,24 +48,7 @@ impl Rejection {
 
     /// `None` for any other failure.
     pub fn of(status: &Status) -> Option<Self> {
-        match status.details() {
-            [] => Self::of_earlier_release(status),
-            details => Self::ALL.into_iter().find(|it| details == [*it as u8]),
-        }
-    }
-
-    fn of_earlier_release(status: &Status) -> Option<Self> {
-        let message = status.message();
-        match status.code() {
-            Code::NotFound => Some(Self::Removed),
-            Code::DataLoss => Some(Self::LostData),
-            Code::Aborted if message.ends_with(REMOVED_BY_FORCE_END) => Some(Self::RemovedByForce),
-            Code::Aborted => Some(Self::OtherHistory),
-            Code::PermissionDenied if message.starts_with(OTHER_CLUSTER_START) => {
-                Some(Self::OtherCluster)
-            }
-            _ => None,
-        }
+        Self::ALL.into_iter().find(|it| status.details() == [*it as u8])
     }
 }
 
@@ -75,14 +57,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_this_and_earlier_releases_recognise_each_rejection() {
+    fn each_rejection_is_recognised() {
         for rejection in Rejection::ALL {
             let status = rejection.into_status("why");
             assert_eq!(Rejection::of(&status), Some(rejection));
-            let without_details = Status::new(status.code(), status.message());
-            assert_eq!(Rejection::of(&without_details), Some(rejection));
         }
-        assert_eq!(Rejection::of(&Status::permission_denied("why")), None);
+        assert_eq!(Rejection::of(&Status::not_found("why")), None);
     }
 
     #[test]

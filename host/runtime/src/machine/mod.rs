@@ -143,10 +143,6 @@ impl Machine {
         self.inner.library.as_deref()
     }
 
-    pub fn needs_interface_3(&self) -> bool {
-        self.inner.code.first().wit_version == WitVersion::V3
-    }
-
     /// Records for the operator that a request has failed, and that no other state machine has served it.
     /// A request that is too large for the built-in one is the client's error.
     pub fn note_fault(&self, fault: &Fault, text: String) {

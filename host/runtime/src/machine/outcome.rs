@@ -216,12 +216,12 @@ mod tests {
             Some(events.into_iter().flat_map(|row| row.key).collect::<Vec<_>>())
         };
         let [a, a1, b]: [&[u8]; 3] = [b"\x01\0\0\0a", b"\x01\0\0\0a1", b"\x01\0\0\0b"];
-        assert_eq!(events(&[b, a], Environment::V7), Some(b"b1a1a2".to_vec()));
+        assert_eq!(events(&[b, a], Environment::V8), Some(b"b1a1a2".to_vec()));
         assert_eq!(events(&[a], Environment::V6), None);
         let many: Vec<_> = (0..=ENTRY_PREFIX_EVENTS as u8).map(|it| [1, 0, 0, 0, it]).collect();
         let many: Vec<_> = many.iter().map(|key| &key[..]).collect();
         for invalid in [&[a, a1][..], &[a1, a], &[b"\x01"], &[b"\x02\0\0\0"], &many] {
-            assert_eq!(events(invalid, Environment::V7), None, "{invalid:?}");
+            assert_eq!(events(invalid, Environment::V8), None, "{invalid:?}");
         }
     }
 }

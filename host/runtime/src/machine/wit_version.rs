@@ -1,7 +1,7 @@
 //! The supported versions of the state machine's WIT interface.
 //!
-//! A component's imports determine its version. The older versions are frozen, and the host works
-//! without the exports that they lack.
+//! A component's imports determine its version. The older versions are frozen: stored state machines
+//! have them, and the host works without the exports that they lack. Release 0.7.0 has their WIT files.
 
 use wasmtime::Engine;
 use wasmtime::component::Component;
@@ -13,9 +13,7 @@ const INTERFACES: [&str; 4] = ["tables", "answer", "log", "entries"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WitVersion {
-    /// `wit/1/machine.wit`
     V1,
-    /// `wit/machine.wit`
     V2,
     /// `wit/3/machine.wit`
     V3,

@@ -5,8 +5,7 @@ use std::fmt::Display;
 use crate::limits::{
     self, COMPONENT_BYTES, COMPONENT_FUNCTIONS, CONTINUATION_BYTES, ENTRY_EVENTS,
     ENTRY_WRITE_BYTES, ENTRY_WRITES, HOST_TABLES_FROM, LOG_LINES_PER_CALL, MACHINE_LOG_LINE_BYTES,
-    MACHINE_NAME_BYTES, MODULE_EVENT_BYTES, MODULE_EVENTS, MODULE_FUEL, MODULE_MEMORY_BYTES,
-    MODULE_RESULT_BYTES, MODULE_WRITE_BYTES, MODULE_WRITES, QUERY_RESPONSE_BYTES,
+    MACHINE_NAME_BYTES, MODULE_EVENTS, MODULE_RESULT_BYTES, QUERY_RESPONSE_BYTES,
     REJECTION_MESSAGE_BYTES, RESPONSE_BYTES, ROW_KEY_BYTES, ROW_VALUE_BYTES,
 };
 use crate::{Budget, Budgets};
@@ -15,10 +14,8 @@ use crate::{Budget, Budgets};
 #[test]
 fn wit_files_state_the_limits() {
     for (wit, mut phrases) in [
-        (include_str!("../../../../wit/machine.wit"), of_machines()),
         (include_str!("../../../../wit/3/machine.wit"), of_machines()),
-        (include_str!("../../../../wit/module/module.wit"), of_modules()),
-        (include_str!("../../../../wit/module/2/module.wit"), of_modules_2()),
+        (include_str!("../../../../wit/module/2/module.wit"), of_modules()),
     ] {
         let preface = preface(wit);
         phrases.retain(|phrase| !preface.contains(phrase.as_str()));
@@ -32,7 +29,7 @@ fn preface(wit: &str) -> String {
     lines.map(str::trim).collect::<Vec<_>>().join(" ")
 }
 
-/// The phrases that `wit/machine.wit` must contain.
+/// The phrases that `wit/3/machine.wit` must contain.
 fn of_machines() -> Vec<String> {
     let Budgets { alone, probation, query, brief, .. } = Budgets::PINNED;
     let factor = Budgets::PROBATION_FACTOR;
@@ -59,25 +56,8 @@ fn of_machines() -> Vec<String> {
     ]
 }
 
-/// The phrases that `wit/module/module.wit` must contain.
-fn of_modules() -> Vec<String> {
-    let (writes, events) = (count(MODULE_WRITES), count(MODULE_EVENTS));
-    vec![
-        component(),
-        format!("1 to {MACHINE_NAME_BYTES} printable ASCII characters"),
-        format!("more than {} units of fuel", count(MODULE_FUEL)),
-        format!("more than {} of memory", size(MODULE_MEMORY_BYTES)),
-        format!("returns more than {}", size(MODULE_RESULT_BYTES)),
-        format!("a message of more than {}", size(REJECTION_MESSAGE_BYTES)),
-        format!("at most {writes} keys and {writes} rows, of {}", size(MODULE_WRITE_BYTES)),
-        format!("at most {events} operations, and `react` at most {events} keys"),
-        format!("of {} including their values", size(MODULE_EVENT_BYTES)),
-        format!("at most {LOG_LINES_PER_CALL} lines of {}", size(MACHINE_LOG_LINE_BYTES)),
-    ]
-}
-
 /// The phrases that `wit/module/2/module.wit` must contain.
-fn of_modules_2() -> Vec<String> {
+fn of_modules() -> Vec<String> {
     let (writes, events) = (count(limits::MODULE_V2_WRITES), count(MODULE_EVENTS));
     vec![
         component().replace("component", "module"),

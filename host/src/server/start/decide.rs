@@ -10,7 +10,8 @@
 
 use std::time::Duration;
 
-use instar_config::{AutoJoin, ClusterState, Url};
+use instar_config::release::TooOld;
+use instar_config::{AutoJoin, ClusterState, Environment, Url};
 use instar_env::Bug;
 use instar_raft::history::{are_foreign, descends_from};
 use instar_raft::joining::place::{has_url, predecessor};
@@ -49,10 +50,21 @@ pub fn decide(facts: &Facts) -> Action {
         }
         (Disk::Unusable(fault, record), Some(settings)) => rejoin(facts, settings, *fault, record),
     };
-    match action {
-        Action::Join(_) | Action::Found if !facts.is_writable => Action::Exit(Exit::Disk),
-        action => action,
+    match (action, too_old_leader(facts)) {
+        (Action::Join(_) | Action::Found, _) if !facts.is_writable => Action::Exit(Exit::Disk),
+        (Action::Join(_) | Action::Enter(_), Some(old)) => Action::Exit(Exit::Refused(old.into())),
+        (action, _) => action,
     }
+}
+
+/// A leader has published what its binary supports, because it has a quorum.
+fn too_old_leader(facts: &Facts) -> Option<TooOld> {
+    let is_too_old = |it: &&Member| {
+        !it.environments.is_empty() && !it.environments.contains(&Environment::PREVIOUS.to_string())
+    };
+    let records =
+        leaders(facts).filter_map(|(_, it)| it.members.iter().find(|own| own.id == it.leader_id));
+    records.filter(is_too_old).map(|leader| TooOld { member: leader.name.clone() }).next()
 }
 
 /// Whether a cluster is known to have all that these files have.

@@ -1,16 +1,19 @@
 //! Finds out what is in the data directory, and opens it if it is usable.
 
+use std::sync::Arc;
+
 use instar_config::Config;
 use instar_metrics::metrics;
 use instar_node::open_state::OpenError;
-use instar_raft::StartError;
 use instar_raft::joining::record::Record;
+use instar_raft::{PeerConnector, StartError};
 use instar_storage::{
     DataDir, DataDirError, Identity, Log, LogState, Remains, files, has_lost_identity,
     unsynced_files,
 };
 
 use super::facts::{Disk, Fault};
+use super::peer_releases;
 use crate::server::error::ServerError;
 use crate::server::options::bootstraps_cluster;
 use crate::server::refusals::Refused;
@@ -64,8 +67,12 @@ fn record(config: &Config) -> Result<Record, ServerError> {
 }
 
 /// # Errors
-/// The directory is in use, unreadable, or not this member's.
-pub fn inspect(config: &Config, eviction: Option<Eviction>) -> Result<Found, ServerError> {
+/// The directory is in use, unreadable, or not this member's, or a peer's release is too old.
+pub fn inspect(
+    config: &Config,
+    connector: &Arc<PeerConnector>,
+    eviction: Option<Eviction>,
+) -> Result<Found, ServerError> {
     // The files themselves show whether a member has never joined.
     if let Some(Eviction { fault, error }) = eviction.filter(|it| it.fault != Fault::NeverJoined) {
         return Found::unusable(config, fault, error);
@@ -99,6 +106,7 @@ pub fn inspect(config: &Config, eviction: Option<Eviction>) -> Result<Found, Ser
         }
         Err(error) => return Err(error.into()),
     };
+    peer_releases::check(config, &data, connector)?;
     let recorded = if config.force_new_cluster { record(config)? } else { Record::default() };
     let log = match open_log(config, &data) {
         Ok(log) => log,

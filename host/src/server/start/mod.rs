@@ -16,6 +16,7 @@ mod disk;
 mod explain;
 mod facts;
 mod gather;
+mod peer_releases;
 #[cfg(test)]
 mod tests;
 mod waiting;
@@ -59,7 +60,8 @@ impl<'a> Start<'a> {
         let incarnation = rand::random();
         loop {
             let seen = Fingerprint::of(&config.data_dir);
-            let Found { disk, files, mut error } = disk::inspect(config, eviction.take())?;
+            let Found { disk, files, mut error } =
+                disk::inspect(config, &self.ports.connector, eviction.take())?;
             let mut facts = self.facts(disk, incarnation)?;
             // The check would create --wal-dir where a late disk is to be mounted.
             let awaits_disk = matches!(facts.disk, Disk::LogDiskMissing);

@@ -169,11 +169,7 @@ impl Waiting<'_> {
                     self.facts.still_answers = Some(response.member_id);
                     Refused::StillAnswers(response.member_id).to_string()
                 }
-                Outcome::NotAMember => {
-                    "the leader does not know this member's name; a leader that runs 0.4.0 cannot \
-                     add a replica"
-                        .to_owned()
-                }
+                Outcome::NotAMember => "the leader does not know this member's name".to_owned(),
                 Outcome::NotNow => response.reason,
                 _ => "the leader has changed".to_owned(),
             },

@@ -3,9 +3,9 @@
 //! Every peer URL is polled. etcd does not speak this protocol, so only members that run Instar respond. A member
 //! that has finished its take-over serves the `Peer` service instead, and is reported as running.
 //!
-//! A status names a *platform*: an execution environment, and the CPU architecture where that affects results.
-//! Earlier releases ignore a peer whose platform differs from their own. A member therefore reports the oldest
-//! environment that any peer has reported, and builds its state in that environment.
+//! A status names an execution environment. The previous release ignores a peer whose environment differs
+//! from its own. A member therefore reports the oldest environment that any peer has reported, and builds its
+//! state in that environment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use futures_util::stream::BoxStream;
-use instar_config::{ARCHITECTURE, Environment, Url, logging};
+use instar_config::{Environment, Url, logging};
 use instar_raft::joining::survey::fetch_members;
 use instar_raft::peer_service::{PeerListener, serve_routes};
 use instar_raft::transport::channel::Channel;
@@ -72,7 +72,7 @@ impl Exchange {
         listeners: Vec<PeerListener>,
         connector: Arc<PeerConnector>,
     ) -> io::Result<Arc<Self>> {
-        let own = pb::TakeoverStatus { platform: platform(Environment::NEWEST), ..own };
+        let own = pb::TakeoverStatus { platform: Environment::NEWEST.to_string(), ..own };
         let own = watch::Sender::new(own);
         let seen = watch::Sender::default();
         let exchange = Arc::new(Self { own, seen, offered: Mutex::default(), connector });
@@ -296,18 +296,9 @@ impl Exchange {
     }
 }
 
-fn platform(environment: Environment) -> String {
-    if environment.rules().pins_architecture {
-        format!("{environment} {ARCHITECTURE}")
-    } else {
-        environment.to_string()
-    }
-}
-
 /// `None` if this binary cannot build a state for that platform.
 fn environment_of(name: &str) -> Option<Environment> {
-    // Releases before this environment cannot take over from etcd.
-    Environment::ALL.into_iter().find(|it| *it >= Environment::V6 && platform(*it) == name)
+    Environment::parse(name).filter(|it| *it >= Environment::PREVIOUS)
 }
 
 struct Service(Arc<Exchange>);

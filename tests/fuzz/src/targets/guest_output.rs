@@ -1,7 +1,7 @@
 //! The packed outcomes, changes and count requests that a state machine passes to the host.
 //!
 //! What is decoded must encode to the same bytes. An outcome must be accepted exactly if it keeps
-//! the rules of `wit/machine.wit`.
+//! the rules of `wit/3/machine.wit`.
 
 use std::path::Path;
 use std::sync::LazyLock;

@@ -1,5 +1,4 @@
-//! A module that misbehaves on demand. The procedure name or a key's value selects how. `v1` builds
-//! the same module for version 1 of the interface.
+//! A module that misbehaves on demand. The procedure name or a key's value selects how.
 
 mod imports;
 

@@ -236,10 +236,7 @@ impl Plan {
         }
         self.replicas = one_of(random, &[0, 1, 1]).min(MAX_MEMBERS - self.members);
         if operator.has_upgrade {
-            self.limits.insert("OLDEST_ENVIRONMENT", 1);
-            // That environment has neither.
-            self.replicas = 0;
-            self.placements.clear();
+            self.limits.insert("PREVIOUS_ENVIRONMENT", 1);
         }
         Self { operator: Some(operator), ..self }
     }

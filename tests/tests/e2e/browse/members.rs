@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 
 use super::model::check_new_keys;
 use super::{connect, enable_auth, must_fail, spec};
-use crate::upgrades::version::{Version, make_leader, plan, release};
+use crate::upgrades::version::{Version, make_leader, plan};
 
 /// The status of all members by name, once `reachable` of them respond. On a busy host a peer can
 /// miss the timeout.
@@ -92,20 +92,9 @@ pub async fn browsing_works_in_a_mixed_cluster(ctx: TestContext) -> Result<Verdi
     let upgraded = &cluster.members[1];
     check_new_keys(upgraded, ctx.seed).await?;
     let all = cluster_status(upgraded, 3).await?;
-    let is_first = release()?.is_first();
-    for (at, member) in all.iter().enumerate() {
-        let answers = at == 1 || !is_first;
-        ensure!(
-            (member.status.is_some(), member.error.is_empty()) == (answers, answers),
-            "{all:?}"
-        );
-    }
+    ensure!(all.iter().all(|it| it.status.is_some() && it.error.is_empty()), "{all:?}");
     let own = all[1].member.as_ref().context("a member")?.id;
-    if is_first {
-        must_fail(transfer(upgraded, None, own).await, Code::Unavailable, "older binary")?;
-    } else {
-        upgraded.retry_until_ok(async || transfer(upgraded, None, own).await).await?;
-        ensure!(cluster.leader().await? == 1, "leadership was not transferred");
-    }
+    upgraded.retry_until_ok(async || transfer(upgraded, None, own).await).await?;
+    ensure!(cluster.leader().await? == 1, "leadership was not transferred");
     Ok(Verdict::Passed)
 }

@@ -141,31 +141,3 @@ async fn activate_and_roll_back(machine: &Ctl, old: &str, new: &str) -> Result<D
     ensure!(value["active"] == old && value["previous"].is_null(), "{value}");
     Ok(fastest)
 }
-
-/// The files of `cargo xtask machines`. None that a release has written may be missing.
-pub async fn each_file_holds_the_version_in_its_name(ctx: TestContext) -> Result<Verdict> {
-    needs_instar!(ctx);
-    let directory = ctx.directory.join("machines");
-    machines::write_current(&directory)?;
-    machines::write_earlier(&directory)?;
-    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
-    let machine = Ctl::instarctl()?.of(&cluster.members[0]).flags("machine");
-    let machine = machine.in_directory(&directory);
-    let mut checked = 0;
-    for current in [machines::KV_1_0_VERSION, machines::KV_1_1_VERSION] {
-        let (schema, newest) = current.rsplit_once('.').context("no patch version")?;
-        for patch in 0..=newest.parse::<u32>()? {
-            let version = format!("{schema}.{patch}");
-            let output = machine.succeeds(&format!("put kv-{version}.wasm")).await?;
-            let digest = output.lines().next().context("no digest in the output")?;
-            if version != machines::KV_1_0_VERSION {
-                machine.succeeds(&["prepare", digest]).await?;
-            }
-            let list = machine.succeeds("list").await?;
-            ensure!(list.contains(&format!("kv {version}  {digest}")), "{version}: {list}");
-            checked += 1;
-        }
-    }
-    ensure!(fs::read_dir(&directory)?.count() == checked, "there are further files");
-    Ok(Verdict::Passed)
-}

@@ -267,8 +267,7 @@ fn has_clang() -> bool {
     is_installed("clang") && is_installed("wasm-ld")
 }
 
-/// Each template passes its own test and, if clang is installed, serves unchanged. The templates
-/// use version 2 of the interface, and the example version 1.
+/// Each template passes its own test and, if clang is installed, serves unchanged.
 async fn check_c_templates(ctx: &TestContext, cli: &Ctl, client: &Client) -> Result<()> {
     let config = ctx.directory.join("maximum");
     std::fs::write(&config, "10\n")?;

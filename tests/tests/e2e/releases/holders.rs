@@ -17,7 +17,7 @@ use super::{contents, digest, files, finalise, must_replay};
 use crate::backups::fixture;
 use crate::tenants::refusal;
 use crate::upgrades::version::Version::Released;
-use crate::upgrades::version::{plan, release, released};
+use crate::upgrades::version::{held, plan, release, released};
 
 const EXPORT: &str = "keys.jsonl";
 const PASSWORD: &str = "theirs";
@@ -119,7 +119,7 @@ async fn must_open(ctx: &TestContext, release: &Release) -> Result<()> {
     fs::rename(files(member).join(DATA), &member.data_directory)?;
     must_replay(member, &expected).await?;
     let directory = files(member).to_owned();
-    let restored = plan(ctx, 1, &format!("{}-restored", release.name())).prepare()?;
+    let restored = held(ctx, 1, &format!("{}-restored", release.name()))?;
     Ctl::instarctl()?.restore(&restored, &directory.join(BACKUP), &[]).await?;
 
     for mut cluster in [original, restored] {

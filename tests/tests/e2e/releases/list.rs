@@ -54,17 +54,17 @@ impl Release {
         lines.map(|line| parse(line).with_context(|| format!("unsupported: {line}"))).collect()
     }
 
+    /// The release that the current version serves beside.
+    pub fn previous() -> Result<Self> {
+        Self::all()?.pop().context("no release")
+    }
+
     pub fn name(&self) -> &str {
         self.commit.get(..FOLDER_DIGITS).unwrap_or(&self.commit)
     }
 
     pub fn folder(&self) -> PathBuf {
         Path::new(DIRECTORY).join(self.name())
-    }
-
-    /// Whether an upgrade from this release ends with `upgrade finalise`.
-    pub fn needs_finalising(&self) -> bool {
-        self.environment < Environment::NEWEST
     }
 
     /// The first release has no Cluster service, and its backups hold no machines or modules.
@@ -118,6 +118,13 @@ impl Release {
     pub async fn pack(&self, file: &str, directory: &Path, entries: &[&str]) -> Result<()> {
         pack(&self.folder().join(file), directory, entries).await
     }
+}
+
+/// A state machine or standard module as release 0.3.0 built it. It is also left in `directory`.
+pub async fn pinned_guest(name: &str, directory: &Path) -> Result<Vec<u8>> {
+    let (archive, file) = (Path::new(DIRECTORY).join("fuel/guests.tar.xz"), format!("{name}.wasm"));
+    Ctl::new("tar").in_directory(directory).succeeds(&["-xJf", &text(&archive), &file]).await?;
+    Ok(fs::read(directory.join(file))?)
 }
 
 pub async fn unpack(archive: &Path, into: &Path) -> Result<()> {

@@ -6,6 +6,7 @@ mod holders;
 pub mod list;
 mod probation;
 mod record;
+mod self_upgrade;
 mod services;
 mod tenancy;
 
@@ -14,8 +15,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use instar_config::ARCHITECTURE;
 use instar_config::limits::{DIGESTS_COMPARED, DIGESTS_KEPT};
+use instar_config::{ARCHITECTURE, Environment};
 use proto::instar::peer::peer_client::PeerClient;
 use proto::instar::peer::{DigestsRequest, Identity};
 use serde_json::Value;
@@ -27,7 +28,7 @@ use tests::{needs_instar, needs_program};
 
 use self::list::{ARCHIVE, BACKUP, DATA, EXPECTED, Release};
 use crate::backups::fixture::{self, Populated};
-use crate::upgrades::version::{applied_state_on_disk, is_finalised, plan};
+use crate::upgrades::version::{applied_state_on_disk, held, status};
 use crate::{releases, state_file};
 
 /// Some logs have module calls that use all their fuel, which takes over a minute on a busy host.
@@ -41,7 +42,11 @@ pub const CASES: &[Case] = &tests::cases![
     tenancy::tenants_own_tables_and_hidden_rows_of_a_release_are_kept: main,
     full_disk::holes_and_module_limits_of_a_release_are_kept,
     holders::lease_holders_module_versions_and_export_of_a_release_are_kept,
-    releases::values_are_packed_after_finalising: slow,
+    self_upgrade::restored_cluster_upgrades_although_each_step_loses_its_leader: early,
+    self_upgrade::upgrade_waits_for_a_hold_a_member_and_an_alarm_and_stays_rolled_back,
+    self_upgrade::upgrade_replaces_standard_modules_and_nothing_of_the_users,
+    self_upgrade::running_member_rejects_a_peer_that_is_too_old,
+    releases::values_of_the_first_release_are_packed: slow,
 ];
 /// Selects `RECORD_CASES`.
 pub const RECORD: &str = "INSTAR_RECORD";
@@ -60,7 +65,7 @@ const LARGE_VALUES: usize = 3;
 
 /// A member that has not started, and the directory with the release's files.
 async fn prepare(ctx: &TestContext, release: &Release) -> Result<Cluster> {
-    let cluster = plan(ctx, 1, release.name()).prepare()?;
+    let cluster = held(ctx, 1, release.name())?;
     release.unpack(ARCHIVE, files(&cluster.members[0])).await?;
     Ok(cluster)
 }
@@ -99,8 +104,15 @@ async fn replay(ctx: &TestContext, release: &Release, expected: &Value) -> Resul
     fixture::log_in(&mut cluster).await?;
     let member = &mut cluster.members[0];
     must_have(member, expected, true).await?;
-    let is_old = !is_finalised(member).await?;
-    ensure!(is_old == release.needs_finalising(), "the environment changed by itself");
+    let status = status(member).await?;
+    ensure!(status["environment"] == Environment::PREVIOUS.name(), "{status}");
+    // The example state machine is not replaced, so `doctor` must name one that lacks fixes.
+    let active = member.client().machines().await?;
+    let version = &active.component(&active.active).context("no state machine")?.version;
+    if version != machines::KV_1_1_VERSION {
+        let outdated = format!("MEND  state machine kv {version} is outdated");
+        Ctl::instarctl()?.of(member).doctor_says(&outdated).await?;
+    }
     // The rest also works in the newest environment, and after its conversion of the state.
     finalise(member).await?;
     member.terminate().await?;
@@ -169,24 +181,20 @@ async fn restore(ctx: &TestContext, release: &Release) -> Result<()> {
     }
 }
 
-/// State format 1 gives each large value a page of twice its size. After finalising, the member
-/// converts its file while it serves.
-async fn values_are_packed_after_finalising(ctx: TestContext) -> Result<Verdict> {
+/// State format 1 gives each large value a page of twice its size. The member converts its file while
+/// it serves.
+async fn values_of_the_first_release_are_packed(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     needs_program!("xz");
     let first = Release::all()?.into_iter().next().context("no release")?;
     let mut cluster = on_old_data(&ctx, &first).await?;
-    cluster.start_all().await?;
+    cluster.members[0].start_within(REPLAY_TIMEOUT).await?;
     fixture::log_in(&mut cluster).await?;
     let member = &mut cluster.members[0];
+    Ctl::instarctl()?.of(member).with_long_timeouts().succeeds("defrag").await?;
     let old_bytes = state_file::file_bytes(member)?;
     let payload_bytes =
         state_file::put_large(&member.client(), "more/", 700, state_file::random).await?;
-    member.terminate().await?;
-    member.start().await?;
-    let before = state_file::file_bytes(member)?;
-    ensure!(before > payload_bytes * 3 / 2, "{before} bytes for {payload_bytes}");
-    finalise(member).await?;
     state_file::write_until_shrunk(member, old_bytes + payload_bytes * 115 / 100).await?;
     member.kill();
     member.start().await?;

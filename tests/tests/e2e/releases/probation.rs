@@ -18,7 +18,9 @@ use tests::{needs_instar, needs_program};
 use super::list::{DATA, PROBATION_ARCHIVE, PROBATION_EXPECTED, Release};
 use super::{LARGE, contents, digest, files, finalise, must_replay};
 use crate::upgrades::version::Version::Released;
-use crate::upgrades::version::{applied_state_on_disk, plan, release, released};
+use crate::upgrades::version::{
+    applied_state_on_disk, plan, release, released, wait_until_complete, wait_until_it_waits_for,
+};
 use crate::{state_file, tenants};
 
 /// Uncompressed, these would be most of the state file.
@@ -99,9 +101,7 @@ pub async fn probation_history_and_times_of_a_release_are_kept(
         let member = &mut cluster.members[0];
         release.unpack(PROBATION_ARCHIVE, files(member)).await?;
         fs::rename(files(member).join(DATA), &member.data_directory)?;
-        must_roll_back(member, &release, &expected)
-            .await
-            .with_context(|| release.name().to_owned())?;
+        must_roll_back(member, &expected).await.with_context(|| release.name().to_owned())?;
         if !release.has_tenants() {
             member.start().await?;
             must_gain_tenants(member).await.with_context(|| release.name().to_owned())?;
@@ -111,7 +111,7 @@ pub async fn probation_history_and_times_of_a_release_are_kept(
 }
 
 /// The probation outlasts the upgrade of the binary, and the rollback loses nothing.
-async fn must_roll_back(member: &mut Member, release: &Release, expected: &Value) -> Result<()> {
+async fn must_roll_back(member: &mut Member, expected: &Value) -> Result<()> {
     must_replay(member, expected).await?;
     member.start().await?;
     let client = member.client();
@@ -123,13 +123,10 @@ async fn must_roll_back(member: &mut Member, release: &Release, expected: &Value
     let times = times(&client).await?;
     ensure!(!recorded.is_empty() && times.starts_with(recorded), "the times are {times:?}");
 
+    wait_until_it_waits_for(member, "operator").await?;
     Ctl::instarctl()?.of(member).succeeds("machine rollback").await?;
     let machine = contents::components(&client).await?["machine"].clone();
     ensure!(machine == expected["first_components"]["machine"], "{machine} is active");
-    if !release.environment.rules().accepts_interface_3 {
-        let ctl = Ctl::instarctl()?.of(member);
-        ctl.fails("machine put --built-in", "need a finalised upgrade").await?;
-    }
     finalise(member).await?;
     ensure!(contents::keys(&client).await? == expected["keys"]);
     state_file::must_hold(&client, LARGE, VALUES, state_file::repeated).await?;
@@ -138,14 +135,11 @@ async fn must_roll_back(member: &mut Member, release: &Release, expected: &Value
     Ok(())
 }
 
-/// Tenants arrive with the built-in state machine, and adopt the release's keys.
+/// Tenants arrive with the upgrade of the state machine, and adopt the release's keys.
 async fn must_gain_tenants(member: &Member) -> Result<()> {
+    wait_until_complete(member).await?;
     let ctl = tenants::enable_auth(member).await?;
     let create = format!("tenant create large --prefix {LARGE}");
-    ctl.fails(&create, "machine deploy --built-in").await?;
-    ctl.succeeds("machine deploy --built-in --shadow=0 --yes").await?;
-    ctl.fails(&create, "machine finalise").await?;
-    ctl.succeeds("machine finalise").await?;
     ctl.succeeds(&create).await?;
     let tenants = tenants::list(&ctl).await?;
     ensure!(tenants[0]["usage"]["keys"] == VALUES, "{tenants}");

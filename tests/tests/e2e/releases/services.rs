@@ -18,7 +18,7 @@ use tests::{needs_instar, needs_program};
 use super::list::{Release, SERVICES_ARCHIVE, SERVICES_EXPECTED};
 use super::{contents, digest, files, finalise, must_replay};
 use crate::upgrades::version::Version::Released;
-use crate::upgrades::version::{plan, release};
+use crate::upgrades::version::{held, plan, release, wait_until_complete};
 
 /// The data directories in `SERVICES_ARCHIVE`, which also has `ARCHIVES` and `KEY`.
 const VOTER: &str = "voter";
@@ -30,10 +30,10 @@ const PRIORITY_FLAG: &str = "--leader-priority=2";
 const VOTER_FLAGS: [&str; 2] = ["--zone=west", PRIORITY_FLAG];
 const REPLICA_ZONE: &str = "east";
 /// How many calls with an ID each archive has.
-const CALLS: u64 = 20;
+pub const CALLS: u64 = 20;
 
 /// Adds 1 to a counter through the mount, at most once for this ID. Returns the counter after that.
-async fn add_once(client: &Client, id: u64) -> Result<u64> {
+pub async fn add_once(client: &Client, id: u64) -> Result<u64> {
     let key = format!("/rpc/counter/add?id=call-{id}").into();
     let value = json!({ "key": "/counters/hits" }).to_string().into();
     let put = PutRequest { key, value, prev_kv: true, ..PutRequest::default() };
@@ -144,7 +144,7 @@ pub async fn replica_mounts_and_archives_of_a_release_work(ctx: TestContext) -> 
         must_serve(&mut cluster, &expected).await.with_context(|| release.name().to_owned())?;
         for archive in ARCHIVES {
             let name = format!("{}-{archive}", release.name());
-            let restored = plan(&ctx, 1, &name).prepare()?;
+            let restored = held(&ctx, 1, &name)?;
             must_name_history(release, &directory, archive).await.context(name.clone())?;
             must_restore(restored, &directory, archive, &expected).await.context(name)?;
         }
@@ -168,7 +168,9 @@ async fn must_serve(cluster: &mut Cluster, expected: &Value) -> Result<()> {
     ensure!(contents::keys(&replica).await? == expected["encrypted"]);
     ensure!(add_once(&replica, 3).await? == 4, "a request ID was forgotten");
     finalise(&cluster.members[0]).await?;
-    ensure!(add_once(&replica, 5).await? == 6, "finalising made it forget a request ID");
+    let status = wait_until_complete(&cluster.members[1]).await?;
+    ensure!(status["outdated"] == json!([]), "{status}");
+    ensure!(add_once(&replica, 5).await? == 6, "the upgrade made it forget a request ID");
     ensure!(add_once(&replica, 2 * CALLS).await? == 2 * CALLS + 1);
     cluster.wait_equal().await.map(drop)
 }

@@ -20,7 +20,7 @@ use crate::recovery::support::revision;
 use crate::tenants::{self, NO_SPACE, PASSWORD, refusal};
 use crate::upgrades::own_machine::build_machine;
 use crate::upgrades::version::Version::{Current, Released};
-use crate::upgrades::version::{Version, plan, read_on_disk, release};
+use crate::upgrades::version::{Version, held, plan, read_on_disk, release};
 
 /// Compacting this many hundreds of rows takes longer than stopping the member.
 const COMPACTED_HUNDREDS: usize = 300;
@@ -168,7 +168,7 @@ async fn must_open(ctx: &TestContext, release: &Release) -> Result<()> {
     fs::rename(files(member).join(DATA), &member.data_directory)?;
     ensure!(has_hidden_rows(member).await?, "the recorded state has no hidden rows");
     must_replay(member, &expected).await?;
-    let restored = plan(ctx, 1, &format!("{}-restored", release.name())).prepare()?;
+    let restored = held(ctx, 1, &format!("{}-restored", release.name()))?;
     Ctl::instarctl()?.restore(&restored, &files(member).join(BACKUP), &[]).await?;
 
     for mut cluster in [original, restored] {

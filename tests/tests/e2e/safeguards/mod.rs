@@ -11,6 +11,7 @@ use tests::case::Case;
 
 use self::lockout::root_is_never_locked_out;
 use self::policies::{failing_module_stays_active_and_is_reported, module_cannot_forge_log_lines};
+pub use self::upgrade::make_public;
 use self::upgrade::{loopback_member_does_not_enable_uploads, new_cluster_starts_finalised};
 use crate::safeguards;
 

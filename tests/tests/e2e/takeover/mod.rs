@@ -65,7 +65,7 @@ use self::logs::{
 use self::pause::{pause_with_100_000_keys, pause_with_a_gigabyte};
 use self::quorum::{
     even_cluster_waits_for_a_majority, membership_changes_and_learners_are_kept,
-    peer_of_the_first_release_lowers_the_environment,
+    peer_of_the_previous_release_lowers_the_environment,
 };
 use self::recorded::{
     older_etcds_write_their_directories, recorded_directories_of_older_etcds_are_taken_over,
@@ -129,7 +129,7 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::manual_steps_keep_locks_and_watches,
     takeover::leases_last_while_a_voter_runs_etcd,
     takeover::member_that_cannot_forward_says_so: slow,
-    takeover::peer_of_the_first_release_lowers_the_environment,
+    takeover::peer_of_the_previous_release_lowers_the_environment,
     takeover::copy_never_forwards,
     takeover::copy_with_the_original_flags_waits_and_is_refused: slow,
     takeover::rehearsal_agrees_with_etcd,

@@ -1,7 +1,7 @@
 //! Which members count towards the majority that starts a take-over.
 
 use anyhow::{Result, ensure};
-use instar_config::{ARCHITECTURE, Environment};
+use instar_config::Environment;
 use proto::instar::peer::TakeoverStatus;
 use proto::instar::peer::takeover_client::TakeoverClient;
 use tests::case::{TestContext, Verdict};
@@ -17,6 +17,7 @@ use super::{
     without_older_etcd,
 };
 use crate::raw::http_with;
+use crate::upgrades::version::HOLD;
 
 /// The flags of the first members no longer match the membership: one was added, one removed, and
 /// one is a learner.
@@ -100,9 +101,11 @@ pub async fn even_cluster_waits_for_a_majority(ctx: TestContext) -> Result<Verdi
     Ok(Verdict::Passed)
 }
 
-/// The first release that takes over ignores a peer with another platform than its own. The test
+/// The previous release ignores a peer with another environment than its own. The test
 /// sends its status.
-pub async fn peer_of_the_first_release_lowers_the_environment(ctx: TestContext) -> Result<Verdict> {
+pub async fn peer_of_the_previous_release_lowers_the_environment(
+    ctx: TestContext,
+) -> Result<Verdict> {
     if let Some(skipped) = without_etcd() {
         return Ok(skipped);
     }
@@ -110,7 +113,7 @@ pub async fn peer_of_the_first_release_lowers_the_environment(ctx: TestContext) 
     populate(&cluster.client(0)).await?;
     let before = Facts::of(&mut cluster.members[1]).await?;
     replace_and_forward(&mut cluster.members[0]).await?;
-    let platform = format!("{} {ARCHITECTURE}", Environment::V6);
+    let platform = Environment::PREVIOUS.to_string();
     let status = TakeoverStatus {
         cluster_id: before.cluster_id,
         member_id: before.id("m1")?,
@@ -121,10 +124,12 @@ pub async fn peer_of_the_first_release_lowers_the_environment(ctx: TestContext) 
     let response = TakeoverClient::new(channel).exchange(status).await?.into_inner();
     ensure!(response.platform == platform, "{response:?}");
 
+    // A member of the previous release would keep the upgrade from beginning.
+    cluster.members[2].flags.push(HOLD.to_owned());
     replace_together(&mut cluster).await?;
     before.must_be_in(&mut cluster).await?;
     let printed = Ctl::instarctl()?.of(&cluster.members[2]).succeeds("upgrade status").await?;
     let line = printed.lines().find(|line| line.to_lowercase().contains("environment"));
-    ensure!(line.is_some_and(|line| line.contains(Environment::V6.name())), "{printed}");
+    ensure!(line.is_some_and(|line| line.contains(Environment::PREVIOUS.name())), "{printed}");
     Ok(Verdict::Passed)
 }

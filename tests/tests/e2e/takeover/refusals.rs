@@ -87,8 +87,8 @@ pub async fn majority_that_etcd_contradicts_is_refused(ctx: TestContext) -> Resu
     Ok(Verdict::Passed)
 }
 
-/// A released binary takes promoted learners for learners, and takes over alone. Files from before
-/// the promotions do the same here. The other members must not give up their data for that.
+/// A member with files from before the promotions takes the voters for learners, and takes over
+/// alone. The other members must not give up their data for that.
 pub async fn cluster_that_split_from_etcd_is_not_joined(ctx: TestContext) -> Result<Verdict> {
     if let Some(skipped) = without_etcd() {
         return Ok(skipped);

@@ -9,7 +9,7 @@ use tests::ctl::Ctl;
 use tonic::Code;
 
 use super::version::Version::{Current, Released};
-use super::version::{is_finalised, plan, release, released};
+use super::version::{is_finalised, plan, released};
 use crate::backups::fixture::{self, must_fail};
 use crate::library::modules_keep_their_promises_after;
 
@@ -53,9 +53,6 @@ pub async fn released_clients_and_components_work(ctx: TestContext) -> Result<Ve
 }
 
 pub async fn released_standard_modules_can_be_upgraded(ctx: TestContext) -> Result<Verdict> {
-    if !release()?.has_services() {
-        return Ok(Verdict::Skipped("this release cannot mount modules".to_owned()));
-    }
     modules_keep_their_promises_after(&ctx, Ctl::new(Released.instarctl()?)).await
 }
 

@@ -1,5 +1,5 @@
 //! Compatibility tests against a released binary. `cargo xtask compat` builds it from git history
-//! and runs these cases. Finalising is covered if the release has an older environment.
+//! and runs these cases. A release before the previous one gets `TOO_OLD_CASES` instead.
 //!
 //! To cover a new kind of state, extend `backups::fixture`; for a new kind of log entry, `load`;
 //! for a command whose output scripts read, `clients::COMMANDS`. `INSTAR_CAMPAIGN` lengthens the
@@ -8,12 +8,15 @@
 mod clients;
 pub mod load;
 pub mod own_machine;
+mod too_old;
+mod unattended;
 pub mod version;
 
 use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use instar_config::Environment;
 use tests::case::{Case, TestContext, Verdict};
 use tests::cluster::{Cluster, Member};
 use tests::ctl::Ctl;
@@ -24,15 +27,20 @@ use self::clients::{
 use self::load::Load;
 use self::own_machine::own_machine_follows_the_release;
 use self::version::Version::{self, Current, Released};
-use self::version::{is_finalised, make_leader, must_be_healthy, must_end_equal, plan, release};
+use self::version::{
+    held, is_finalised, make_leader, must_be_healthy, must_end_equal, plan, release,
+    wait_until_complete, wait_until_it_waits_for,
+};
 use crate::backups::fixture::{self, Contents};
 use crate::browse::browsing_works_in_a_mixed_cluster;
 use crate::membership::{got_snapshot, wait_until_purged};
 use crate::restore::Content;
 use crate::upgrades;
 
-pub const CASES: &[Case] = &tests::cases![
+const CASES: &[Case] = &tests::cases![
     upgrades::rolling_upgrade_under_load,
+    unattended::release_upgrades_itself_under_load,
+    unattended::backup_leads_back_to_the_release,
     upgrades::released_data_opens_without_loss,
     upgrades::snapshots_and_joins_work_across_versions,
     upgrades::backups_restore_across_versions,
@@ -42,7 +50,18 @@ pub const CASES: &[Case] = &tests::cases![
     upgrades::browsing_works_in_a_mixed_cluster,
 ];
 
-/// Upgrades, rolls back, upgrades again and finalises under load. No request fails, no alarm is
+const TOO_OLD_CASES: &[Case] = &tests::cases![
+    too_old::member_exits_beside_a_peer_that_is_too_old,
+    too_old::cluster_that_is_replaced_at_once_waits_for_its_last_voter,
+];
+
+/// The cases for the release under test.
+pub fn cases() -> &'static [Case] {
+    let is_too_old = release().is_ok_and(|it| it.environment < Environment::PREVIOUS);
+    if is_too_old { TOO_OLD_CASES } else { CASES }
+}
+
+/// Upgrades, rolls back before the delay has passed, upgrades again and finalises under load. No request fails, no alarm is
 /// raised, and the digests match.
 async fn rolling_upgrade_under_load(ctx: TestContext) -> Result<Verdict> {
     let (mut cluster, populated) =
@@ -53,15 +72,12 @@ async fn rolling_upgrade_under_load(ctx: TestContext) -> Result<Verdict> {
         roll(&ctx, &mut cluster, &mut load, version).await.context(step)?;
     }
     let ctl = Current.ctl(&cluster.members[0])?;
-    let doctor = async || anyhow::Ok(ctl.run("doctor").await?.stdout);
-    let output = doctor().await?;
-    let is_suggested = output.contains("upgrade finalise");
-    ensure!(is_suggested == release()?.needs_finalising(), "doctor says: {output}");
+    wait_until_it_waits_for(&cluster.members[0], "delay").await?;
+    ctl.doctor_says("ok    the upgrade waits for all members to serve").await?;
     must_keep_environment(&cluster.members[0]).await?;
-    finalise_with_placement(&mut cluster, &mut load).await?;
+    ctl.succeeds("upgrade finalise").await?;
+    wait_until_complete(&cluster.members[0]).await?;
     load.progress(ctx.scale).await.context("finalised")?;
-    let output = doctor().await?;
-    ensure!(!output.contains("upgrade finalise"), "doctor still suggests finalising: {output}");
     // Finalisation must survive a restart.
     let follower = (cluster.leader().await? + 1) % 3;
     load.restart(&mut cluster, follower, Current).await?;
@@ -73,37 +89,12 @@ async fn rolling_upgrade_under_load(ctx: TestContext) -> Result<Verdict> {
     ctx.note(format!("{} rounds of requests", load.stop(&cluster.client(0)).await?));
     fixture::must_behave(&cluster.members[2], populated).await?;
     must_end_equal(&mut cluster).await?;
-    if release()?.needs_finalising() {
-        must_not_serve_as_released(&mut cluster).await?;
-    }
+    must_not_serve_as_released(&mut cluster).await?;
     Ok(Verdict::Passed)
 }
 
-/// Finalises the upgrade. Until then, replicas and zones are refused if the release lacks them.
-async fn finalise_with_placement(cluster: &mut Cluster, load: &mut Load) -> Result<()> {
-    let (ctl, at) = (Current.ctl(&cluster.members[0])?, (cluster.leader().await? + 1) % 3);
-    let client = cluster.client(0);
-    let has_zone =
-        async || Ok(client.cluster_status().await?.members.iter().any(|it| it.zone == "east"));
-    cluster.members[at].flags.push("--zone=east".to_owned());
-    load.restart(cluster, at, Current).await?;
-    if !release()?.has_services() {
-        let add = format!("member add r --replica --peer-urls={}", cluster.members[0].peer_url());
-        ctl.fails(&add, "replicas need a finalised upgrade").await?;
-        cluster.members[at].wait_logged("no effect until the upgrade is finalised").await?;
-        ensure!(!has_zone().await?, "a zone was recorded before the upgrade was finalised");
-    }
-    ctl.succeeds(&["upgrade", "finalise"]).await?;
-    tests::wait::until("the zone is recorded", has_zone).await?;
-    // The released binary does not know the flag.
-    cluster.members[at].flags.pop();
-    Ok(())
-}
-
-/// Only the operator finalises an upgrade.
 async fn must_keep_environment(member: &Member) -> Result<()> {
-    let is_old = !is_finalised(member).await?;
-    ensure!(is_old == release()?.needs_finalising(), "the environment changed by itself");
+    ensure!(!is_finalised(member).await?, "the environment has changed before its time");
     Ok(())
 }
 
@@ -121,19 +112,16 @@ async fn roll(
     load.restart(cluster, first, to).await?;
     load.progress(ctx.scale).await.context("one member replaced")?;
     let current = if to == Current { first } else { second };
-    if release()?.needs_finalising() {
-        // A released member knows no newer environment, and reports success.
-        for member in [first, second] {
-            let early = Current.ctl(&cluster.members[member])?.run("upgrade finalise").await?;
-            ensure!(!early.succeeded(), "an upgrade was finalised with a released member");
-        }
+    // A released member knows no newer environment, and reports success.
+    for member in [first, second] {
+        let early = Current.ctl(&cluster.members[member])?.run("upgrade finalise").await?;
+        ensure!(!early.succeeded(), "an upgrade was finalised with a released member");
     }
     let doctor = Current.ctl(&cluster.members[current])?.run("doctor").await?.stdout;
     let version = format!("runs Instar {}", env!("CARGO_PKG_VERSION"));
     ensure!(doctor.contains(&version), "doctor does not show the new version: {doctor}");
     let top = Current.ctl(&cluster.members[current])?.succeeds("top --once").await?;
-    let is_partial = top.contains("is not included: it runs an older release");
-    ensure!(is_partial != release()?.has_services(), "{top}");
+    ensure!(!top.contains("is not included"), "{top}");
     make_leader(cluster, first).await?;
     load.progress(ctx.scale).await.context("the replaced member leads")?;
     for at in [second, leader] {
@@ -144,17 +132,13 @@ async fn roll(
     Ok(())
 }
 
-/// After finalisation, the released binary serves nothing, and leaves the data usable. It exits if it
-/// does not know the state's format, and stalls if it lacks only the environment.
+/// After finalisation, the released binary serves nothing, and leaves the data usable. It stalls,
+/// because it lacks the environment.
 async fn must_not_serve_as_released(cluster: &mut Cluster) -> Result<()> {
     let member = &mut cluster.members[0];
     Released.install(member)?;
     member.spawn()?;
-    let has_refused = async || {
-        let is_stalled = member.log().contains("member starts stalled and serves no requests");
-        Ok(is_stalled || member.ended()?.is_some())
-    };
-    tests::wait::until("the released binary refuses the finalised data", has_refused).await?;
+    member.wait_logged("member starts stalled and serves no requests").await?;
     member.kill();
     Current.install(member)?;
     cluster.start_all().await?;
@@ -273,7 +257,10 @@ async fn backups_restore_across_versions(ctx: TestContext) -> Result<Verdict> {
     let restore = async |backup: &Path, ctl: Version, server: Version| {
         let name =
             format!("{}-{ctl:?}-{server:?}", backup.file_stem().unwrap_or_default().display());
-        let mut cluster = server.prepare(&plan(&ctx, 1, &name))?;
+        let mut cluster = match server {
+            Current => held(&ctx, 1, &name)?,
+            Released => Released.prepare(&plan(&ctx, 1, &name))?,
+        };
         Ctl::new(ctl.instarctl()?).restore(&cluster, backup, &[]).await?;
         cluster.start_all().await.with_context(|| name.clone())?;
         fixture::log_in(&mut cluster).await?;
@@ -281,16 +268,11 @@ async fn backups_restore_across_versions(ctx: TestContext) -> Result<Verdict> {
         keys.must_equal(&expected.keys).context(name)?;
         anyhow::Ok(cluster)
     };
-    // The first release neither saves nor restores modules.
     for (backup, ctl, server) in
         [(&old, Current, Current), (&old, Released, Current), (&new, Released, Released)]
     {
         let restored = restore(backup, ctl, server).await?;
-        if release()?.is_first() {
-            fixture::must_keep_users(&restored.client(0)).await?
-        } else {
-            fixture::must_behave(&restored.members[0], populated).await?
-        }
+        fixture::must_behave(&restored.members[0], populated).await?;
     }
     for server in [Current, Released] {
         let restored = restore(&new, Current, server).await?;

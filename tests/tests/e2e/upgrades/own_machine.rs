@@ -13,7 +13,7 @@ use tests::wait::{eventually, until};
 use tokio::sync::Mutex;
 
 use super::version::Version::{Current, Released};
-use super::version::{make_leader, must_end_equal, plan, release};
+use super::version::{make_leader, must_end_equal, plan};
 
 const KEYS: usize = 100;
 
@@ -28,11 +28,6 @@ pub async fn build_machine(ctx: &TestContext) -> Result<PathBuf> {
 }
 
 pub async fn own_machine_follows_the_release(ctx: TestContext) -> Result<Verdict> {
-    if !release()?.has_tenants() {
-        return Ok(Verdict::Skipped(
-            "the release's machines have no tables of their own".to_owned(),
-        ));
-    }
     let machine = build_machine(&ctx).await?;
     let mut cluster = Released.prepare(&plan(&ctx, 3, "cluster"))?;
     cluster.start_all().await?;
@@ -99,9 +94,6 @@ async fn upgrade(
         ensure!(ctl.run("machine build").await?.stderr.contains("Run `instarctl machine update`"));
     }
     ctl.succeeds("machine update").await?;
-    if !release()?.environment.rules().accepts_interface_3 {
-        ctl.fails("machine deploy --skip-tests --yes", "run `instarctl upgrade finalise`").await?;
-    }
     eventually("the upgrade is finalised", async || ctl.succeeds("upgrade finalise").await).await?;
     ctl.fails("machine deploy --built-in --yes", "drops all its rules").await?;
     if is_outdated {

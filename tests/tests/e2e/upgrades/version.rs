@@ -2,12 +2,15 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use instar_storage::{AppliedState, OfflineState, View};
+use serde_json::Value;
 use tests::case::TestContext;
 use tests::cluster::{Cluster, ClusterSpec, Member, Program, instarctl};
 use tests::ctl::{Ctl, text};
+use tests::wait::Wait;
 use tokio::sync::OnceCell;
 
 use crate::backups::fixture::{self, Populated};
@@ -17,8 +20,13 @@ use crate::releases::list::Release;
 /// `cargo xtask compat` sets it.
 pub const RELEASED: &str = "INSTAR_RELEASED";
 const CACHE_FLAG: &str = "--machine-cache-dir=";
+/// Each member compiles a state machine and the modules, which takes minutes on a busy host.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(300);
+const STATUS_INTERVAL: Duration = Duration::from_millis(250);
 /// How often `must_end_equal` tries to stop all members at one index.
 const STOP_ATTEMPTS: usize = 3;
+/// Keeps a restored cluster as its backup has it.
+pub const HOLD: &str = "--auto-finalise-delay=never";
 /// The test module that misbehaves on demand.
 pub const HOSTILE: &str = "hostile";
 
@@ -126,8 +134,37 @@ pub async fn start_released(plan: &ClusterSpec) -> Result<(Cluster, Populated)> 
 
 /// Whether the cluster has switched to the current version's formats.
 pub async fn is_finalised(member: &Member) -> Result<bool> {
-    let status = Version::Current.ctl(member)?.json("upgrade status -w json").await?;
+    let status = status(member).await?;
     status["finalised"].as_bool().with_context(|| format!("upgrade status printed {status}"))
+}
+
+/// The output of `upgrade status`.
+pub async fn status(member: &Member) -> Result<Value> {
+    Version::Current.ctl(member)?.with_long_timeouts().json("upgrade status -w json").await
+}
+
+/// Waits until the upgrade waits for this, or with `""` until it is complete. Returns the status.
+pub async fn wait_until_it_waits_for(member: &Member, reason: &str) -> Result<Value> {
+    let wait = Wait::new(&format!("the upgrade waits for {reason:?}")).at_most(UPGRADE_TIMEOUT);
+    let has_reason = async || {
+        let status = status(member).await?;
+        ensure!(status["waits_for"] == reason, "{status}");
+        Ok(status)
+    };
+    wait.every(STATUS_INTERVAL).eventually(has_reason).await
+}
+
+pub async fn wait_until_complete(member: &Member) -> Result<Value> {
+    let status = wait_until_it_waits_for(member, "").await?;
+    ensure!(status["complete"] == true, "{status}");
+    Ok(status)
+}
+
+/// Like [`plan`], for members of the current version that hold the upgrade.
+pub fn held(ctx: &TestContext, members: usize, name: &str) -> Result<Cluster> {
+    let mut cluster = plan(ctx, members, name).prepare()?;
+    cluster.members.iter_mut().for_each(|member| member.flags.push(HOLD.to_owned()));
+    Ok(cluster)
 }
 
 /// Transfers leadership to member `at`.

@@ -13,7 +13,6 @@ use instar_raft::{ChangeError, MembershipChange};
 use proto::instar::v1::{ArchiveBaseResponse, RevisionTime, RoundTrips};
 
 use crate::admin::support::{FAILED_PRECONDITION, reject, unavailable};
-use crate::admin::upgrade;
 use crate::backend::{
     BackupStream, ClusterBackend, MaintenanceBackend, MemberRecord, PeerStatus, RequestError,
 };
@@ -24,9 +23,6 @@ impl ClusterBackend for NodeBackend {
         &self,
         change: MembershipChange,
     ) -> Result<Vec<MemberRecord>, RequestError> {
-        if matches!(change, MembershipChange::AddReplica { .. }) {
-            upgrade::require(&self.shared, |rules| rules.has_placement, "replicas")?;
-        }
         match self.shared.node.raft.change_membership(change).await {
             Ok(members) => Ok(members),
             Err(ChangeError::Rejected(rejected)) => Err(rejected.into()),
@@ -44,8 +40,7 @@ impl ClusterBackend for NodeBackend {
 
     async fn peer_status(&self, id: u64) -> PeerStatus {
         match self.shared.node.raft.peer_status(id).await {
-            Ok(Some((status, serving))) => PeerStatus::Reported(Box::new(status), serving),
-            Ok(None) => PeerStatus::Unsupported,
+            Ok((status, serving)) => PeerStatus::Reported(Box::new(status), serving),
             Err(error) => PeerStatus::Unreachable(error.to_string()),
         }
     }

@@ -29,8 +29,8 @@ impl AdminBackend for NodeBackend {
 }
 
 impl ProcedureBackend for NodeBackend {
-    fn has_module_permissions(&self) -> Result<bool, RequestError> {
-        Ok(upgrade::environment(&self.shared)?.rules().modules.checks_permissions)
+    fn check_environment(&self) -> Result<(), RequestError> {
+        upgrade::check_environment(&self.shared)
     }
 
     async fn call_module(

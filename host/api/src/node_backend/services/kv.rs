@@ -14,7 +14,7 @@ use instar_storage::View;
 use proto::instar::log as log_pb;
 use proto::instar::log::host_command::Kind;
 
-use crate::admin::{support, upgrade};
+use crate::admin::support;
 use crate::backend::{
     AuthBackend, BrowseBackend, KvBackend, LeaseBackend, Priority, Query, RangeOutcome,
     ReadResponse, RequestError, WriteResponse,
@@ -90,10 +90,6 @@ impl KvBackend for NodeBackend {
     async fn wait_for_removals(&self, bytes: u64) -> Result<(), RequestError> {
         let freed = tokio::time::timeout(self.shared.request_timeout, self.freed(bytes));
         freed.await.unwrap_or(Ok(()))
-    }
-
-    fn limits_calls_on_full_disks(&self) -> bool {
-        upgrade::environment(&self.shared).is_ok_and(|it| it.rules().modules.obeys_full_disks)
     }
 
     /// Compaction proceeds in steps through the log, so check again after each applied entry.

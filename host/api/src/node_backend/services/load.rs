@@ -30,11 +30,8 @@ impl LoadBackend for NodeBackend {
     }
 
     async fn peer_load(&self, id: u64, request: LoadRequest) -> Result<LoadResponse, String> {
-        match self.shared.node.raft.peer_load(id, request).await {
-            Ok(Some(response)) => Ok(response),
-            Ok(None) => Err("it runs an older release, which does not report its load".to_owned()),
-            Err(error) => Err(format!("it does not respond: {error}")),
-        }
+        let response = self.shared.node.raft.peer_load(id, request).await;
+        response.map_err(|error| format!("it does not respond: {error}"))
     }
 
     fn load_requests(&self) -> Option<LoadRequests> {

@@ -58,11 +58,12 @@ impl Session {
         log.settle(None, released.environment);
         let digest = log.put_module(component, &name);
         let config = Some(Bytes::from(config.to_owned()));
+        let settings = ModuleSettings { config, ..ModuleSettings::default() };
         let activated = log.host_command(Some(Kind::ActivateModule(ActivateModule {
             name: name.clone(),
             digest: Bytes::copy_from_slice(&digest),
             prefixes: vec![prefix.to_owned().into()],
-            settings: Some(ModuleSettings { config, ..ModuleSettings::default() }),
+            settings: released.runs_version_2_modules.then_some(settings),
             ..ActivateModule::default()
         })));
         replica.apply_to(&log, activated);
@@ -94,6 +95,10 @@ impl Session {
             "revoke" => log.revoke(number(first)),
             "expire" => log.expire(&[(number(first), self.grants[&number::<i64>(first)])]),
             "call" => log.call(&self.name, first, rest),
+            // The first release has no such commands, and decodes them as commands without a kind.
+            "timer" | "fuel" | "memory" if !self.released.runs_version_2_modules => {
+                log.host_command(None)
+            }
             "timer" => log.fire_timer(&self.name),
             "fuel" => {
                 let fuel = Some(number(first));

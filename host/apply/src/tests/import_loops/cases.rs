@@ -1,7 +1,7 @@
 //! The operands that make each import slowest for its fuel.
 
 use super::guest::Operand::{Address, AnyKey, Int, List, Long};
-use super::guest::{Call, Case, Interface, OUT, Operand, key};
+use super::guest::{Call, Case, OUT, Operand, key};
 
 /// The prefix of the small keys and rows.
 pub const SMALL: &str = "/p/k";
@@ -35,14 +35,10 @@ fn case(import: &'static str, about: &'static str, operands: &[Operand]) -> Case
 }
 
 /// The first two write the small rows and the large one.
-pub fn of_module(interface: Interface) -> Vec<Case> {
-    let is_version_2 = interface == Interface::Module2;
+pub fn of_module() -> Vec<Case> {
     let (any, end) = (|| AnyKey(SMALL), || text("/p/l"));
-    let range = |about, start, end, limit| {
-        let mut case = case("kv.range", about, &[start, end, Int(limit)]);
-        case.call.operands.extend(is_version_2.then_some(Int(0)));
-        case
-    };
+    let range =
+        |about, start, end, limit| case("kv.range", about, &[start, end, Int(limit), Int(0)]);
     let after =
         |import, case| Case { before: Some(Call { import, operands: vec![any()] }), ..case };
     let scan = |about, start, limit| case("store.scan", about, &[start, end(), Int(limit)]);
@@ -75,10 +71,8 @@ pub fn of_module(interface: Interface) -> Vec<Case> {
         case("log.write", "an empty line", &[Int(1), text("")]),
         case("log.write", "mixed UTF-8", &[Int(1), text(&"aé€𝄞".repeat(100))]),
     ];
-    if is_version_2 {
-        cases.extend(of_version_2());
-        cases.extend(of_wasi());
-    }
+    cases.extend(of_version_2());
+    cases.extend(of_wasi());
     cases
 }
 
@@ -132,6 +126,7 @@ pub fn of_machine() -> Vec<Case> {
         case("answer.append", "one byte", &[text("v")]),
         case("answer.append", "1 MiB", &[large()]),
         case("answer.length", "", &[]),
+        case("entries.has-compact-outcomes", "", &[]),
         case("log.write", "mixed UTF-8", &[Int(0), text(&"aé€𝄞".repeat(100))]),
     ];
     let rows = |about, keys: Operand, length: usize| {
@@ -160,6 +155,8 @@ pub fn of_machine() -> Vec<Case> {
             on("tables.scan", "a full page", &[text(""), text(""), Int(0), Int(0)]),
             on("tables.count", "no row", &[any(), text("/p/k")]),
             on("tables.count", "a few rows", &[text("/p/k@@@"), text("/p/k@@A")]),
+            on("tables.count-at", "a few rows", &[text("/p/k@@@"), text("/p/k@@A"), Long(1)]),
+            on("tables.checksum", "one row", &[any(), text(""), Int(1), Int(1 << 20)]),
             on("tables.put", "small rows", &[any(), text("v")]),
             on("tables.put", "a large row", &[text(LARGE), large()]),
             on("tables.delete", "small rows", &[any()]),

@@ -1,4 +1,4 @@
-//! Generates a guest with one loop per [`Case`], for any of the three interfaces.
+//! Generates a guest with one loop per [`Case`], for a state machine or a module.
 //!
 //! The guest's argument selects a case and its rounds ([`argument`]).
 
@@ -61,8 +61,7 @@ pub fn argument(case: usize, rounds: std::ops::Range<u32>) -> Vec<u8> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Interface {
     Machine,
-    Module1,
-    Module2,
+    Module,
 }
 
 pub struct World {
@@ -74,9 +73,8 @@ pub struct World {
 impl World {
     pub fn of(interface: Interface) -> Self {
         let text = match interface {
-            Interface::Machine => include_str!("../../../../../wit/machine.wit"),
-            Interface::Module1 => include_str!("../../../../../wit/module/module.wit"),
-            Interface::Module2 => include_str!("../../../../../wit/module/2/module.wit"),
+            Interface::Machine => include_str!("../../../../../wit/3/machine.wit"),
+            Interface::Module => include_str!("../../../../../wit/module/2/module.wit"),
         };
         let mut resolve = Resolve::default();
         let package = resolve.push_str("world.wit", text).expect("valid WIT");
@@ -135,7 +133,7 @@ impl World {
             exports = self.exports(),
         );
         let mut core = wat::parse_str(module).expect("a valid module");
-        if self.interface == Interface::Module2 {
+        if self.interface == Interface::Module {
             return core;
         }
         embed_component_metadata(&mut core, &self.resolve, self.id, StringEncoding::UTF8)

@@ -20,16 +20,15 @@ use self::guest::{Case, Interface, KEYS, NAME, World, argument, key};
 use super::fake_log::Log;
 use super::modules_v2::fixture::user;
 use super::{Replica, machines};
-use crate::limits::MODULE_FUEL;
 
-const INTERFACES: [Interface; 3] = [Interface::Module2, Interface::Module1, Interface::Machine];
+const INTERFACES: [Interface; 2] = [Interface::Module, Interface::Machine];
 /// More rounds than any fuel pays for.
 const FOREVER: std::ops::Range<u32> = 0..u32::MAX;
 
 fn cases_of(interface: Interface) -> Vec<Case> {
     match interface {
         Interface::Machine => cases::of_machine(),
-        module => cases::of_module(module),
+        Interface::Module => cases::of_module(),
     }
 }
 
@@ -43,8 +42,7 @@ fn subject(interface: Interface, keys: u32, fuel: u64) -> Box<dyn Subject> {
     let guest = World::of(interface).guest(&cases_of(interface));
     match interface {
         Interface::Machine => Box::new(OfMachine::new(&guest)),
-        Interface::Module1 => Box::new(OfModule::new(&guest, keys, None)),
-        Interface::Module2 => Box::new(OfModule::new(&guest, keys, Some(fuel))),
+        Interface::Module => Box::new(OfModule::new(&guest, keys, fuel)),
     }
 }
 
@@ -55,8 +53,7 @@ struct OfModule {
 }
 
 impl OfModule {
-    /// Only version 2 has a setting for `fuel`.
-    fn new(guest: &[u8], keys: u32, fuel: Option<u64>) -> Self {
+    fn new(guest: &[u8], keys: u32, fuel: u64) -> Self {
         let mut log = Log::new();
         log.settle(None, Environment::NEWEST);
         log.grant(LEASE);
@@ -70,14 +67,13 @@ impl OfModule {
         let digest = log.put_module(guest, NAME);
         log.activate_with(NAME, digest, "/p/", FailurePolicy::Reject);
         let replica = Replica::new(1, machines());
-        let mut this = OfModule { replica, log, fuel: fuel.unwrap_or(MODULE_FUEL) };
+        let mut this = OfModule { replica, log, fuel };
         for first in (0..keys).step_by(512) {
             assert_eq!(this.call(argument(0, first..first + 512)), None);
         }
         assert_eq!(this.call(argument(1, 0..1)), None);
-        if fuel.is_some() {
-            this.log.configure_module(NAME, ModuleSettings { fuel, ..ModuleSettings::default() });
-        }
+        let settings = ModuleSettings { fuel: Some(fuel), ..ModuleSettings::default() };
+        this.log.configure_module(NAME, settings);
         this.log.identity = user("someone");
         this.replica.apply_to(&this.log, this.log.last_index());
         this.replica.persist();

@@ -184,29 +184,11 @@ fn range_delete_beyond_a_limit_deletes_nothing() {
 /// which gets the same `Moment`.
 #[test]
 fn empty_store_is_at_revision_1_except_in_older_environments() {
-    for (environment, revision) in [(Environment::V5, 1), (Environment::V4, 0)] {
+    for (environment, revision) in [(Environment::V6, 1), (Environment::V3, 0)] {
         let mut fixture = Fixture::with(probes::rust(), environment);
         assert_eq!(fixture.step(json!({"op": "moment"}))["revision"], revision);
         fixture.accept(|log| log.put("/p/a", "1"));
         assert_eq!(fixture.step(json!({"op": "moment"}))["revision"], 2);
-    }
-}
-
-/// A member with an older binary cannot decode these commands, and must get the same digest.
-#[test]
-fn older_environments_treat_the_new_commands_as_unknown() {
-    for environment in [Environment::V3, Environment::V4] {
-        let mut fixture = Fixture::with(::modules::HOSTILE, environment);
-        let settings = ModuleSettings { warn_only: Some(true), ..ModuleSettings::default() };
-        let log = &mut fixture.log;
-        let new = [log.configure_module(PROBE, settings), log.fire_timer(PROBE)];
-        fixture.reject(|log| log.host_command(None));
-        let responses = fixture.replica.responses.0.lock().clone();
-        for index in new {
-            assert_eq!(responses[&index], responses[&fixture.log.last_index()], "{environment}");
-        }
-        fixture.accept(|log| log.settle(Some(environment), Environment::V5));
-        assert_eq!(fixture.reject(|log| log.fire_timer(PROBE)), "instar: no timer is due");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Finalising the upgrade to bounded guests while modules are enabled.
 
-use instar_config::Environment::{V6, V7};
+use instar_config::Environment::{V6, V8};
 
 use super::fixture::{Fixture, PROBE};
 
@@ -28,8 +28,8 @@ fn careless(in_init: bool) -> Vec<u8> {
 fn entry_after_the_upgrade_runs_bounded_code() {
     let mut fixture = Fixture::with(&careless(false), V6);
     fixture.accept(|log| log.call(PROBE, "store", ""));
-    fixture.accept(|log| log.settle(Some(V6), V7));
-    assert_eq!(fixture.replica.machines.active().environment(), V7);
+    fixture.accept(|log| log.settle(Some(V6), V8));
+    assert_eq!(fixture.replica.machines.active().environment(), V8);
     let failure = fixture.apply(|log| log.call(PROBE, "store", "")).expect_err("a trap");
     assert!(failure.message.contains("out of bounds"), "{failure:?}");
     fixture.accept(|log| log.put("/key", "value"));
@@ -38,9 +38,9 @@ fn entry_after_the_upgrade_runs_bounded_code() {
 #[test]
 fn upgrade_is_rejected_while_an_enabled_module_cannot_start_in_it() {
     let mut fixture = Fixture::with(&careless(true), V6);
-    let rejection = fixture.apply(|log| log.settle(Some(V6), V7)).expect_err("`init` traps");
+    let rejection = fixture.apply(|log| log.settle(Some(V6), V8)).expect_err("`init` traps");
     assert!(rejection.message.contains("disable the module"), "{rejection:?}");
     fixture.accept(|log| log.call(PROBE, "store", ""));
     fixture.accept(|log| log.disable_module(PROBE));
-    fixture.accept(|log| log.settle(Some(V6), V7));
+    fixture.accept(|log| log.settle(Some(V6), V8));
 }

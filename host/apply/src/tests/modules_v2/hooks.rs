@@ -150,10 +150,10 @@ fn with_malformed_field(log: &mut Log) -> u64 {
 #[test]
 fn request_that_the_host_cannot_decode_does_not_evade_modules() {
     for request in [deeply_nested, with_malformed_field] {
-        let mut fixture = Fixture::with(::modules::HOSTILE, Environment::V4);
+        let mut fixture = Fixture::with(::modules::HOSTILE, Environment::V3);
         fixture.accept(request);
         assert_eq!(fixture.keys(), ["/p/a"]);
-        fixture.accept(|log| log.settle(Some(Environment::V4), Environment::V5));
+        fixture.accept(|log| log.settle(Some(Environment::V3), Environment::V6));
         let message = fixture.reject(request);
         assert!(message.contains("modules cannot inspect this request"), "{message}");
         fixture.accept(|log| log.disable_module(PROBE));

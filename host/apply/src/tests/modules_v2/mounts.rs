@@ -205,15 +205,6 @@ fn prefix_must_be_free() {
 }
 
 #[test]
-fn earlier_environment_has_no_mounts() {
-    let mut fixture = Fixture::with(probes::rust(), Environment::V6);
-    fixture.change(mount("/rpc/"));
-    assert_eq!(fixture.slot().settings, Some(ModuleSettings::default()));
-    fixture.accept(|log| log.put(RUN, "[]"));
-    assert_eq!(fixture.keys(), [RUN]);
-}
-
-#[test]
 fn calls_of_the_taken_branches_join_the_revision() {
     let mut fixture = mounted();
     fixture.accept(|log| log.put("/lock", "0"));

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use instar_config::Environment::{self, V6, V7};
+use instar_config::Environment::{self, V6, V8};
 use instar_runtime::Export;
 use proto::etcdserverpb::AlarmType;
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -52,7 +52,7 @@ fn every_delete_reaches_react_once() {
     for how in ["range", "revoke", "expire"] {
         // The reaction to each delete adds 1 to a key.
         let value = r#"steps:{"deleted":[{"op":"add","key":"/p/deleted"}]}"#;
-        let (mut fixture, granted) = with_lease(V7, KEYS, value);
+        let (mut fixture, granted) = with_lease(V8, KEYS, value);
         let (before, runs) = (fixture.revision(), fixture.runs(Export::React));
         fixture.accept(|log| delete(log, how, granted));
         assert_eq!((fixture.keys().len(), fixture.value("/p/deleted")), (1, json!(KEYS)), "{how}");
@@ -81,7 +81,7 @@ fn earlier_environment_rejects_or_hides_large_deletes() {
 #[test]
 fn one_change_may_exceed_the_size_of_a_page() {
     let large = "v".repeat(MODULE_EVENT_BYTES * 3 / 4);
-    let (mut fixture, _) = with_lease(V7, 2, &large);
+    let (mut fixture, _) = with_lease(V8, 2, &large);
     count_pages(&mut fixture);
     fixture.accept(|log| log.put(&key(0), &large));
     fixture.accept(|log| log.put_all(&[key(0), key(1)], &large, 0));
@@ -131,7 +131,7 @@ fn page_reads_the_state_after_the_earlier_pages() {
 
 #[test]
 fn each_page_has_the_full_fuel() {
-    let (mut fixture, _) = with_lease(V7, KEYS, "");
+    let (mut fixture, _) = with_lease(V8, KEYS, "");
     let used = |fixture: &Fixture| -> u64 {
         fixture.replica.machines.telemetry().usage().iter().map(|it| it.2.fuel).sum()
     };
@@ -146,7 +146,7 @@ fn each_page_has_the_full_fuel() {
 
 #[test]
 fn failure_on_a_later_page_undoes_a_request_but_not_the_end_of_a_lease() {
-    let (mut fixture, granted) = with_lease(V7, KEYS, "");
+    let (mut fixture, granted) = with_lease(V8, KEYS, "");
     let trap = r#"steps:{"deleted":[{"op":"trap"}]}"#;
     fixture.accept(|log| log.put_all(&[key(MODULE_EVENTS)], trap, LEASE));
     let react = json!([{"op": "add", "key": "/p/pages"}, {"op": "row_put", "key": "pages"}]);
@@ -160,7 +160,7 @@ fn failure_on_a_later_page_undoes_a_request_but_not_the_end_of_a_lease() {
 
 #[test]
 fn version_1_module_gets_small_pages() {
-    let (mut fixture, granted) = with_lease(V7, KEYS, "");
+    let (mut fixture, granted) = with_lease(V8, KEYS, "");
     fixture.accept(|log| log.put_all(&[key(KEYS - 1)], "gone:log", LEASE));
     let digest = fixture.log.put_module(::modules::HOSTILE, "hostile");
     fixture.accept(|log| log.activate_module("hostile", digest, PREFIX));
@@ -173,7 +173,7 @@ fn version_1_module_gets_small_pages() {
 
 #[test]
 fn admit_sees_every_key_of_a_revocation_that_the_client_may_make() {
-    let (mut fixture, _) = with_lease(V7, KEYS, "");
+    let (mut fixture, _) = with_lease(V8, KEYS, "");
     fixture.add_users();
     fixture.set_auth(true);
     let runs = fixture.runs(Export::Admit);
@@ -189,7 +189,7 @@ fn admit_sees_every_key_of_a_revocation_that_the_client_may_make() {
 /// Regression test: the machine rejected the grant, and with it the delete that would free space.
 #[test]
 fn lease_of_a_reaction_does_not_block_a_delete_under_nospace() {
-    for environment in [V6, V7] {
+    for environment in [V6, V8] {
         let (mut fixture, _) = with_lease(environment, 1, "");
         fixture.configure(json!({"react": [
             {"op": "grant", "ttl": 60},
@@ -198,8 +198,8 @@ fn lease_of_a_reaction_does_not_block_a_delete_under_nospace() {
         ]}));
         fixture.accept(|log| log.alarm(AlarmAction::Activate, AlarmType::Nospace));
         let result = fixture.apply(|log| log.delete(&key(0), ""));
-        let left = if environment == V7 { "/p/plain".to_owned() } else { key(0) };
-        assert_eq!((result.is_ok(), fixture.keys()), (environment == V7, vec![left.into()]));
+        let left = if environment == V8 { "/p/plain".to_owned() } else { key(0) };
+        assert_eq!((result.is_ok(), fixture.keys()), (environment == V8, vec![left.into()]));
         let lines = fixture.replica.machines.telemetry().lines(PROBE, 0, 10).lines;
         assert_eq!(lines.iter().any(|it| it.text.contains("dropped a lease")), result.is_ok());
     }
@@ -207,7 +207,7 @@ fn lease_of_a_reaction_does_not_block_a_delete_under_nospace() {
 
 #[test]
 fn keys_that_one_entry_could_not_hold_are_the_modules_failure() {
-    let (mut fixture, _) = with_lease(V7, 40, &"x".repeat(MODULE_EVENT_BYTES * 3 / 4));
+    let (mut fixture, _) = with_lease(V8, 40, &"x".repeat(MODULE_EVENT_BYTES * 3 / 4));
     // Each key is a page of its own, for which the module writes 4 MiB.
     let put = json!({"op": "put", "key": "/p/copy/{i}", "value": "x".repeat(64 << 10)});
     fixture.configure(json!({"react": [{"op": "repeat", "times": 64, "steps": [put]}]}));

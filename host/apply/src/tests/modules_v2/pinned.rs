@@ -1,4 +1,4 @@
-//! Pins the results of the environment wasmtime-48/5 for one log.
+//! Pins the results of the environment wasmtime-48/6 for one log.
 
 use instar_config::Environment;
 use proto::instar::v1::ModuleSettings;
@@ -6,12 +6,12 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::fixture::{Fixture, PROBE, user};
 
-/// Once this environment is released, a change that alters the digest needs a new environment:
+/// A change that alters the digest needs a new environment:
 /// members with different binaries would diverge.
 #[test]
-fn version_5_keeps_its_digests() {
+fn version_6_keeps_its_digests() {
     let module = wat::parse_str(include_str!("pinned.wat")).expect("a valid module");
-    let mut fixture = Fixture::with(&module, Environment::V5);
+    let mut fixture = Fixture::with(&module, Environment::V6);
     let first = fixture.log.last_index();
     fixture.change(ModuleSettings { fuel: Some(5_000_000), ..ModuleSettings::default() });
     (fixture.log.time_ms, fixture.log.wall_time_ms) = (Some(100), 1_700_000_000_000);

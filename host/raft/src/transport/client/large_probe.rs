@@ -8,7 +8,6 @@
 //! - A message counts as lost only if small messages that were sent later have arrived, and if the same
 //!   happens in every attempt. Congestion, a frozen peer or random loss is therefore not mistaken for a wrong
 //!   MTU.
-//! - A peer that is too old to confirm the size of a message gets no large one.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -23,7 +22,7 @@ use proto::instar::v1::LargeProbe;
 use proto::instar::v1::large_probe::Outcome;
 use tokio::time::{sleep, timeout_at};
 
-use super::{PeerError, Peers, if_known};
+use super::{PeerError, Peers};
 use crate::limits;
 use crate::transport::channel::Channel;
 use crate::transport::link::Purpose;
@@ -63,21 +62,14 @@ impl Peers {
     }
 
     async fn probe_link(&self, peer_id: u64) -> LargeProbe {
-        match self.confirms_sizes(peer_id).await {
-            Ok(true) => {}
-            Ok(false) => return result(peer_id, Outcome::Unsupported),
-            Err(_) => return result(peer_id, Outcome::Unfinished),
+        // This opens the connection, and rules out a peer that is down.
+        if self.quick_probe(peer_id).await.is_err() {
+            return result(peer_id, Outcome::Unfinished);
         }
         tokio::select! {
             attempts = self.attempts(peer_id) => judge(peer_id, &attempts),
             true = self.loses_handshakes(peer_id) => result(peer_id, Outcome::HandshakeLost),
         }
-    }
-
-    async fn confirms_sizes(&self, peer_id: u64) -> Result<bool, PeerError> {
-        let mut client = self.client(peer_id, Purpose::Request).await?;
-        let response = if_known(client.probe(self.padded_request(peer_id, 0)).await)?;
-        Ok(response.is_some_and(|response| response.padding_bytes.is_some()))
     }
 
     /// The padding is random, so that a tunnel or proxy cannot compress it.

@@ -1,4 +1,4 @@
-//! The types of `wit/module/module.wit` in their canonical ABI form.
+//! The types of version 1 of the interface in their canonical ABI form.
 
 use wasmtime::component::{ComponentType, Lift, Lower, flags};
 

@@ -1,4 +1,4 @@
-//! Version 1 of the module interface (`wit/module/module.wit`): a component that gets a fresh
+//! Version 1 of the module interface, which stored modules may have: a component that gets a fresh
 //! instance for every call.
 //!
 //! Its results are part of released environments, so its limits, fuel costs and texts must not

@@ -1,4 +1,4 @@
-//! The imports that the module calls. Each version of the interface implements them.
+//! The imports that the module calls.
 
 use std::fmt::Debug;
 
