@@ -22,6 +22,24 @@ tests:
               summary: >-
                 a has no leader. `instarctl doctor` says why.
 
+  - name: an upgrade waits for a week, for changing reasons
+    interval: 30m
+    input_series:
+      - series: 'instar_upgrade_waiting{job="etcd", instance="a", reason="members"}'
+        values: 1x99 0x240
+      - series: 'instar_upgrade_waiting{job="etcd", instance="a", reason="hold"}'
+        values: 0x100 1x239
+      - series: 'instar_upgrade_waiting{job="other", instance="b", reason="delay"}'
+        values: 1 0x339
+    alert_rule_test:
+      - { alertname: InstarUpgradeWaits, eval_time: 167h }
+      - alertname: InstarUpgradeWaits
+        eval_time: 169h
+        exp_alerts:
+          - exp_labels: { job: "etcd", severity: "warning" }
+            exp_annotations:
+              summary: An upgrade has been incomplete for a week. `instarctl upgrade status` says what it waits for.
+
   - name: a member is down
     interval: 1m
     input_series:

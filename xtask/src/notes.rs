@@ -36,14 +36,13 @@ fn previous<'l>(list: &'l str, version: &str) -> Option<&'l str> {
 
 fn notes(changelog: &str, upgrading: &str, previous: &str) -> Result<String, String> {
     let changes = section(CHANGELOG, changelog, &format!("## {VERSION}"))?;
-    let checks = section(UPGRADING, upgrading, &format!("### From {previous} or earlier"))?;
-    let steps = section(UPGRADING, upgrading, "## Upgrading the binary")?;
+    let steps = section(UPGRADING, upgrading, "## Steps")?;
     Ok(without_relative_links(&format!(
         "# Instar {VERSION}\n\n\
          These notes are from `{CHANGELOG}` and `{UPGRADING}` in the archive. Those pages link\n\
          to the details, and also cover upgrades from releases before {previous}.\n\n\
          ## Changes since {previous}\n\n{changes}\n\n\
-         ## Before you upgrade\n\n{checks}\n\n## Upgrading the binary\n\n{steps}\n"
+         ## How to upgrade\n\n{steps}\n"
     )))
 }
 
@@ -83,16 +82,14 @@ mod tests {
     #[test]
     fn notes_have_the_newest_changes_and_the_steps() {
         let changelog = format!(
-            "## {VERSION} (in development)\n### New\n[::1] [is](b) [new](https://c).\n\
-             ### Fixed\nA fault.\n## 2\nOld."
+            "## {VERSION} (in development)\n[::1] [is](b) [new](https://c).\nA fault.\n## 2\nOld."
         );
-        let upgrading = "## Upgrading the binary\nStop [a\nmember](#a).\n## Releases\n\
-            ### From 2 or earlier\nA check.\n### From 1 or earlier\nOld.";
+        let upgrading = "## Steps\nStop [a\nmember](#a).\n## Rolling back\nOld.";
         let text = notes(&changelog, upgrading, "2").unwrap();
-        assert!(text.contains("[::1] is [new](https://c).\n### Fixed\nA fault."), "{text}");
-        assert!(text.contains("A check.") && !text.contains("Old"), "{text}");
+        assert!(text.contains("[::1] is [new](https://c).\nA fault."), "{text}");
+        assert!(!text.contains("Old"), "{text}");
         assert!(text.ends_with("Stop a\nmember.\n"), "{text}");
-        assert!(notes(&changelog, upgrading, "3").unwrap_err().contains("From 3 or earlier"));
+        assert!(notes(&changelog, "## Other\nText.", "2").unwrap_err().contains("## Steps"));
         assert!(notes("## 2\nOld.", upgrading, "2").unwrap_err().contains(CHANGELOG));
     }
 

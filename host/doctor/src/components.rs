@@ -136,8 +136,9 @@ fn outdated(component: &pb::OutdatedComponent) -> Finding {
             "once the cause is resolved, run `instarctl machine deploy --built-in`"
         }
         Kind::OtherMachine => {
-            "it lacks the fixes of later versions: for the example 1.1, run `cargo xtask machines` in a \
-             clone, and `instarctl machine deploy` with the new file; otherwise deploy a newer build"
+            "it lacks the fixes of later versions. For the example 1.1, run `cargo xtask machines` in a \
+             clone, and `instarctl machine deploy` with the new file. For a 1.0 without changes of your \
+             own, run `instarctl machine deploy --built-in`"
         }
         Kind::StandardModule => {
             "once the cause is resolved, run `instarctl module install` for it, which keeps its data \

@@ -176,6 +176,16 @@ groups:
 
   - name: instar-components
     rules:
+      - alert: InstarUpgradeWaits
+        # The range bridges a restart, after which a member first has to find the reason again.
+        expr: max by (job) (max_over_time(instar_upgrade_waiting[1h])) == 1
+        for: 7d
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            An upgrade has been incomplete for a week. `instarctl upgrade status` says what it waits for.
+
       - alert: InstarMachineOnProbation
         expr: instar_machine_on_probation == 1
         for: 24h

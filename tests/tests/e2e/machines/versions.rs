@@ -72,11 +72,8 @@ pub async fn new_binary_keeps_the_active_machine(ctx: TestContext) -> Result<Ver
     );
 
     let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
-    let suggestion = format!(
-        "MEND  state machine kv 1.0.0 is active, and all members have kv {KV_1_0_VERSION} built \
-         in\n      run `instarctl machine deploy --built-in`"
-    );
-    ctl.doctor_says(&suggestion).await?;
+    ctl.doctor_says("MEND  state machine kv 1.0.0 is outdated, and no upgrade replaces it").await?;
+    ctl.doctor_says("run `instarctl machine deploy --built-in`").await?;
 
     // An empty upload selects the server's built-in state machine.
     let client = cluster.client(1);

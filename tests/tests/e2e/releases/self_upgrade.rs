@@ -13,6 +13,8 @@ use tests::cluster::{Cluster, Member};
 use tests::ctl::{Ctl, text};
 use tests::wait::{eventually, until};
 use tests::{needs_instar, needs_program};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 
 use super::list::{
     BACKUP, HOLDERS_ARCHIVE, Release, SERVICES_ARCHIVE, SERVICES_EXPECTED, pinned_guest,
@@ -220,15 +222,40 @@ async fn must_roll_back_only_the_upgrade(member: &mut Member, ctl: &Ctl) -> Resu
     Ok(())
 }
 
-/// Like the first release, a client port does not know the request for a peer's version.
+/// Like the first release, this peer does not know the request for its version. It answers only the
+/// request that checks a new connection.
+async fn answer_as_the_first_release(socket: TcpStream) -> Result<()> {
+    let mut connection = h2::server::handshake(socket).await?;
+    while let Some((request, mut response)) = connection.accept().await.transpose()? {
+        let head = http::Response::builder().header("content-type", "application/grpc");
+        if !request.uri().path().ends_with("/Digests") {
+            response.send_response(head.header("grpc-status", "12").body(())?, true)?;
+            continue;
+        }
+        let mut body = response.send_response(head.body(())?, false)?;
+        body.send_data(vec![0; 5].into(), false)?;
+        body.send_trailers([("grpc-status".parse()?, "0".parse()?)].into_iter().collect())?;
+    }
+    Ok(())
+}
+
 pub async fn running_member_rejects_a_peer_that_is_too_old(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     let mut cluster = plan(&ctx, 1, "cluster").start().await?;
-    let other = plan(&ctx, 1, "other").start().await?;
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("http://{}", listener.local_addr()?);
+    let mut peer = JoinSet::new();
+    peer.spawn(async move {
+        let mut connections = JoinSet::new();
+        while let Ok((socket, _)) = listener.accept().await {
+            connections.spawn(answer_as_the_first_release(socket));
+        }
+    });
     let member = &mut cluster.members[0];
-    member.client().member_add(&format!("http://{}", other.members[0].address), true).await?;
-    let status = status(member).await?;
-    ensure!(status.to_string().contains("and is rejected: upgrade it"), "{status}");
+    member.client().member_add(&url, true).await?;
+    let is_named =
+        async || Ok(status(member).await?.to_string().contains("is rejected: upgrade it"));
+    until("the status names the peer", is_named).await?;
     member.wait_logged("stop all members and start them all with this release").await?;
     member.client().put("it", "serves").await?;
     Ok(Verdict::Passed)
