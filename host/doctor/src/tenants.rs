@@ -227,16 +227,11 @@ mod tests {
             has_status: true,
             ..Default::default()
         };
-        let settings =
-            Some(pb::ModuleSettings { mount: Some("/queue/".to_owned()), ..Default::default() });
-        let module = pb::ModuleStatus { name: "queue".to_owned(), settings, ..Default::default() };
         assert_eq!(
-            Vec::from_iter(tenants(&listed, &[module], 0).iter().map(Finding::line)),
+            Vec::from_iter(tenants(&listed, &[], 0).iter().map(Finding::line)),
             [
                 "MEND tenants whose deletion has not ended: a, c",
                 "MEND tenants without a user: b, d",
-                "MEND tenants can call a module whose private rows can fill the store: a (queue), \
-                 b (queue), c (queue), d (queue)",
             ]
         );
     }

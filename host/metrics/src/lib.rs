@@ -236,8 +236,7 @@ impl Metrics {
             applies: Timeline::default(),
             log_first_index: to.gauge(
                 "instar_log_first_index",
-                "Index of the first entry in the Raft log. A follower that needs an earlier one \
-                 is sent a snapshot.",
+                "Index of the Raft log's first entry. A follower that is behind it gets a snapshot.",
             ),
             modules: Modules::new(&mut to),
             operations: store::Operations::new(&mut to),

@@ -169,23 +169,23 @@ fn judge(membership: &Membership, results: &[(u64, Result<(), PeerError>)]) -> V
 
 #[cfg(test)]
 mod tests {
+    use tonic::Status;
+
     use super::*;
+    use crate::transport::rejection::Rejection;
 
     /// The verdict of member 1, or of the replica 4, for these results of members 2 and 3.
-    fn verdict(second: Option<tonic::Code>, third: Option<tonic::Code>) -> Verdict {
+    fn verdict(second: Option<&Status>, third: Option<&Status>) -> Verdict {
         let membership = Membership::new_with_defaults(vec![BTreeSet::from([1, 2, 3])], 1..=4);
-        let result = |code: Option<tonic::Code>| match code {
-            Some(code) => Err(tonic::Status::new(code, "why").into()),
-            None => Ok(()),
-        };
+        let result = |status: Option<&Status>| status.map_or(Ok(()), |it| Err(it.clone().into()));
         let replica = (4, Err(PeerError::Stalled));
         judge(&membership, &[(2, result(second)), (3, result(third)), replica])
     }
 
     #[test]
     fn only_a_foreign_majority_stops_a_member() {
-        let down = Some(tonic::Code::Unavailable);
-        let foreign = Some(tonic::Code::Aborted);
+        let down = Some(&Status::unavailable("why"));
+        let foreign = Some(&Rejection::OtherHistory.into_status("why"));
         assert_eq!(verdict(None, down), Verdict::HasQuorum);
         assert_eq!(verdict(None, foreign), Verdict::HasQuorum);
         let waits = format!("no quorum: waiting for 2 (why), 3 (why). {QUORUM_ADVICE}");

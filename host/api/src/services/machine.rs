@@ -50,6 +50,9 @@ pub(crate) async fn unary<C: AdminBackend>(
 ) -> Result<Frame, Status> {
     check_metadata(service, caller, false)?;
     authorise(service, caller, method).await?;
+    if method == Method::MachineActivate {
+        check_upgrades_allowed(service)?;
+    }
     let admin = service.backend.admin()?;
     if matches!(
         method,
@@ -77,7 +80,6 @@ pub(crate) async fn unary<C: AdminBackend>(
             return Ok(Frame::message(&machines));
         }
         Method::MachineActivate => {
-            check_upgrades_allowed(service)?;
             let request: pb::ActivateRequest = decode(message)?;
             check_caller_stays_root(service, caller, &request.digest).await?;
             standby::check_keeps_tenants(caught_up(service).await?.shared, &request.digest).await?;
@@ -250,7 +252,6 @@ pub(crate) async fn receive<C: AdminBackend>(
     requests: &mut Requests<'_>,
 ) -> Result<pb::PutModuleRequest, Status> {
     check_upgrades_allowed(service)?;
-    upgrade::check_environment(service.backend.admin()?.shared)?;
     let mut component = BytesMut::new();
     let mut grants = Vec::new();
     while let Some(message) = requests.next().await? {
@@ -268,5 +269,6 @@ pub(crate) async fn receive<C: AdminBackend>(
     }
     let data = component.freeze();
     quota::check_component(service, &data)?;
+    upgrade::check_environment(service.backend.admin()?.shared)?;
     Ok(pb::PutModuleRequest { data, grants })
 }

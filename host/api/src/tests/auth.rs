@@ -300,8 +300,8 @@ async fn host_served_calls_check_permissions() {
         ("/instar.v1.Module/Rollback", Vec::new(), false),
         ("/instar.v1.Module/Acknowledge", Vec::new(), false),
         ("/instar.v1.Module/Rows", Vec::new(), false),
-        // As in an execution environment without module permissions.
-        ("/instar.v1.Module/Call", call_module, false),
+        // The module's permissions decide.
+        ("/instar.v1.Module/Call", call_module, true),
     ] {
         let message = Bytes::from(message);
         let by = async |token: &str| {

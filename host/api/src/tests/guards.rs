@@ -68,7 +68,9 @@ fn decision(route: Route, has_gateway: bool) -> (&'static [Role], Guard, &'stati
     }
 }
 
-/// Instar's own methods, and whether each needs `--machine-upgrades` on a public address.
+/// Instar's own methods, and whether each always needs `--machine-upgrades` on a public address. The two
+/// rollbacks and `Machine/Finalise` need it unless they concern what an upgrade has activated. That depends
+/// on the state, so the end-to-end cases `self_upgrade::` check it.
 const METHODS: [(&str, bool); 42] = [
     ("Browse/Level", false),
     ("Browse/Measure", false),
@@ -84,7 +86,7 @@ const METHODS: [(&str, bool); 42] = [
     ("Load/Sizes", false),
     ("Load/Top", false),
     ("Machine/Activate", true),
-    ("Machine/Finalise", true),
+    ("Machine/Finalise", false),
     ("Machine/Get", false),
     ("Machine/List", false),
     // It only checks a component that some member has accepted.
@@ -92,7 +94,7 @@ const METHODS: [(&str, bool); 42] = [
     ("Machine/Put", true),
     // It runs only the active state machine.
     ("Machine/Repair", false),
-    ("Machine/Rollback", true),
+    ("Machine/Rollback", false),
     ("Machine/Shadow", true),
     // It runs no code.
     ("Module/Acknowledge", false),
@@ -108,7 +110,7 @@ const METHODS: [(&str, bool); 42] = [
     ("Module/Put", true),
     ("Module/Query", false),
     ("Module/Remove", true),
-    ("Module/Rollback", true),
+    ("Module/Rollback", false),
     ("Module/Rows", false),
     ("Module/Statistics", false),
     ("Tenants/Change", false),

@@ -209,6 +209,7 @@ async fn must_roll_back_only_the_upgrade(member: &mut Member, ctl: &Ctl) -> Resu
     if denies_uploads {
         ctl.fails("module rollback directory --yes", "--machine-upgrades").await?;
         ctl.fails("machine rollback", "--machine-upgrades").await?;
+        ctl.fails("machine finalise", "--machine-upgrades").await?;
     }
     ctl.succeeds("upgrade finalise").await?;
     let status = wait_until_complete(member).await?;
