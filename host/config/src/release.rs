@@ -1,9 +1,14 @@
 //! Which releases can share a cluster: this one, and the previous one.
 
+use std::time::Duration;
+
 use crate::machine_library::is_older;
 
 /// The oldest release that this one serves beside.
 pub const PREVIOUS: &str = "0.7.0";
+
+/// The default of --auto-finalise-delay.
+pub const DEFAULT_DELAY: Duration = Duration::from_secs(600);
 
 /// Whether a peer that reports this version is older than [`PREVIOUS`]. The first two releases report none.
 pub fn is_too_old(version: &str) -> bool {

@@ -131,7 +131,14 @@ fn waiting(wait: &pb::UpgradeWait) -> Finding {
 }
 
 fn outdated(component: &pb::OutdatedComponent) -> Finding {
+    let mut summary = component.to_string();
+    if component.kind() == Kind::StandardModule {
+        summary += &format!(". `{}` updates and enables it", install_command(component));
+    }
+    let summary = one_line(&summary).to_string();
     let advice = match component.kind() {
+        // It runs no code.
+        _ if component.is_disabled => return Finding::Ok(summary),
         Kind::BuiltInMachine => {
             "once the cause is resolved, run `instarctl machine deploy --built-in`"
         }
@@ -141,15 +148,24 @@ fn outdated(component: &pb::OutdatedComponent) -> Finding {
              own, run `instarctl machine deploy --built-in`"
         }
         Kind::StandardModule => {
-            "once the cause is resolved, run `instarctl module install` for it, which keeps its data \
-             and settings, and enables it"
+            "once the cause is resolved, run that command: the module keeps its data and settings"
         }
         Kind::Version1Module => {
             "while it is enabled, entries that involve any module are not batched: build it with the \
              current SDK, and run `instarctl module deploy`"
         }
     };
-    Finding::Problem(one_line(&component.to_string()).to_string(), advice)
+    Finding::Problem(summary, advice)
+}
+
+fn install_command(
+    pb::OutdatedComponent { name, standard_name, .. }: &pb::OutdatedComponent,
+) -> String {
+    match standard_name.as_str() {
+        "" => format!("instarctl module install STANDARD_MODULE --as {name}"),
+        standard if standard == name => format!("instarctl module install {name}"),
+        standard => format!("instarctl module install {standard} --as {name}"),
+    }
 }
 
 /// Compares a state machine that is built on the library with the members' own.

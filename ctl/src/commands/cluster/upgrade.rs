@@ -1,6 +1,8 @@
 //! `upgrade status` and `finalise`: say what an upgrade waits for, and start its steps now.
 
+use instar_config::PRODUCT_VERSION;
 use instar_config::logging::one_line;
+use instar_config::machine_library::is_older;
 use proto::instar::v1 as pb;
 use proto::member_label;
 
@@ -48,9 +50,10 @@ fn warning(status: &pb::UpgradeStatus) -> Option<String> {
     ))
 }
 
-/// A member of the previous release says nothing about the steps after `finalise`.
+/// Whether the upgrade to this release, or to a later one, is complete.
 fn is_complete(status: &pb::UpgradeStatus) -> bool {
-    status.finalised && status.wait.is_none() && warning(status).is_none()
+    let is_behind = |it: &pb::UpgradeMember| it.reachable && is_older(&it.version, PRODUCT_VERSION);
+    status.finalised && status.wait.is_none() && !status.members.iter().any(is_behind)
 }
 
 fn renderer(format: Format) -> Result<Renderer, Failure> {
@@ -85,6 +88,9 @@ fn text(status: &pb::UpgradeStatus) -> String {
         lines.push(format!("  {} {state}", member_label(member)));
     }
     lines.extend(status.outdated.iter().map(|it| one_line(&it.to_string()).to_string()));
+    if *finalised && status.wait.is_some() {
+        lines.push("The previous release can no longer run this cluster.".to_owned());
+    }
     match &status.wait {
         Some(wait) => lines.push(format!("The upgrade waits for {}.", one_line(&wait.detail))),
         None if is_complete(status) => lines.push("The upgrade is complete.".to_owned()),
@@ -133,6 +139,21 @@ fn json(status: &pb::UpgradeStatus) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn upgrade_is_not_complete_while_a_member_runs_the_previous_release() {
+        let ends = |version: &str| {
+            let member = pb::UpgradeMember {
+                version: version.into(),
+                reachable: true,
+                ..Default::default()
+            };
+            let members = vec![member];
+            text(&pb::UpgradeStatus { finalised: true, members, ..Default::default() })
+        };
+        assert!(ends(PRODUCT_VERSION).contains("is complete"));
+        assert!(!ends("0.7.0").contains("is complete"));
+    }
 
     #[test]
     fn answer_of_an_older_member_comes_with_a_warning() {

@@ -91,8 +91,10 @@ pub(super) fn all() -> impl Iterator<Item = &'static Flag> {
     .flatten()
 }
 
-/// Looks up a flag by name, without dashes.
+/// Looks up a flag by name, without dashes. "Finalize" matches too, because the cluster would otherwise
+/// ignore a hold, and take a step that cannot be undone.
 pub(super) fn find(name: &str) -> Option<&'static Flag> {
+    let name = name.replace("finalize", "finalise");
     all().find(|flag| flag.name == name)
 }
 

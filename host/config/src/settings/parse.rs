@@ -224,7 +224,8 @@ pub(super) fn environment(
     let mut notices = Vec::new();
     let mut from_environment = Vec::new();
     for (variable, value) in variables {
-        let flag = flags::all().find(|flag| flag.environment_variable() == variable);
+        let name = variable.replace("FINALIZE", "FINALISE");
+        let flag = flags::all().find(|flag| flag.environment_variable() == name);
         // etcd has not read ETCD_DEBUG since 3.5, so a script may use it for something else.
         let is_foreign = |flag: &&Flag| {
             flag.name == "debug" && value.to_str().is_none_or(|text| flag.parse(text).is_err())

@@ -24,7 +24,7 @@ mod survey;
 mod tests;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use instar_apply::handles::Handle;
 use instar_apply::host_table;
@@ -58,6 +58,8 @@ use crate::kv_requests;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause, once only the members' upload settings and releases are compared.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+/// A member passes its readiness check shortly before it has published its version.
+const FINALISE_PATIENCE: Duration = Duration::from_secs(2);
 
 /// This member's part in upgrades.
 pub struct Upgrade {
@@ -80,10 +82,11 @@ impl Upgrade {
         settings: Settings,
     ) -> Arc<Self> {
         let planner = Planner::new(machines.clone(), settings.quota_bytes);
-        let surveyor = Surveyor::new(shared.peers.clone(), settings);
         // A new cluster has no environment yet.
         let has_environment =
             host_table::slots(&*views.latest()).is_ok_and(|it| !it.environment.is_empty());
+        let is_restored = origin.is_first_start && has_environment;
+        let surveyor = Surveyor::new(shared.peers.clone(), settings, is_restored);
         let upgrade = Arc::new(Self {
             views: views.clone(),
             machines: machines.clone(),
@@ -91,7 +94,7 @@ impl Upgrade {
             served: Served::new(views.clone(), shared.status.clone(), surveyor.clone()),
             surveyor,
             planner,
-            pacer: Mutex::new(Pacer::new(origin.is_first_start && has_environment)),
+            pacer: Mutex::default(),
         });
         let (task, handle) = (upgrade.clone(), shared.handles.own());
         tokio::spawn(async move {
@@ -146,6 +149,7 @@ impl Upgrade {
     /// Moves the cluster to the newest environment, unless a member cannot follow, and has the leader
     /// take the other steps without a delay or a hold.
     pub async fn finalise(&self, handle: &Handle) -> Result<(), UpgradeError> {
+        let started = Instant::now();
         loop {
             let slots = host_table::slots(&*self.views.latest())?;
             if plan::is_complete(&slots) {
@@ -154,7 +158,11 @@ impl Upgrade {
             if environment::of(&slots) < Environment::NEWEST
                 && let Some(obstacles) = self.surveyor.survey().await.obstacles()
             {
-                return Err(UpgradeError::Members(obstacles));
+                if started.elapsed() >= FINALISE_PATIENCE {
+                    return Err(UpgradeError::Members(obstacles));
+                }
+                tick::sleep(FINALISE_PATIENCE / 10).await;
+                continue;
             }
             let begun = steps::begin(handle, &slots, Pace::Requested).await;
             // Another command may have changed the environment first.
@@ -238,7 +246,7 @@ impl Upgrade {
         if host_table::slots(&*self.views.latest())? != plan.slots {
             return Ok(true);
         }
-        let pace = self.pacer.lock().pace(&plan.slots);
+        let pace = pace::pace(&plan.slots, survey);
         let context = steps::Context {
             views: &self.views,
             machines: &self.machines,

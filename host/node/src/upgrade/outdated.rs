@@ -44,7 +44,8 @@ pub struct Outdated {
 /// Who has built a module.
 #[derive(Clone)]
 enum Builder {
-    Release(Successor),
+    /// With the standard module's name.
+    Release(&'static str, Successor),
     /// Instar's build of a standard module, in a checkout whose digests are unknown.
     Checkout,
     /// A user, or this release.
@@ -73,6 +74,7 @@ impl Finder {
             name: description.name.clone(),
             version: description.version.clone(),
             reason: reason.to_owned(),
+            ..Default::default()
         };
         if digest != *BUILT_IN_DIGEST && instar_library::released(&digest_name(&digest)) == Some(KV)
         {
@@ -115,8 +117,12 @@ impl Finder {
                 .machines
                 .compiled_module(&digest)
                 .is_some_and(|it| it.description().interface == 1);
+            let mut standard_name = instar_library::find(&slot.name).map_or("", |it| it.name);
             let (kind, reason, successor) = match builder {
-                Builder::Release(successor) => (Kind::StandardModule, "", Some(successor)),
+                Builder::Release(name, successor) => {
+                    standard_name = name;
+                    (Kind::StandardModule, "", Some(successor))
+                }
                 Builder::Checkout => {
                     (Kind::StandardModule, "its digest is not that of a known build", None)
                 }
@@ -125,9 +131,15 @@ impl Finder {
                 }
                 Builder::Other => continue,
             };
-            let (digest, name, reason) =
-                (slot.digest.clone(), slot.name.clone(), reason.to_owned());
-            let listed = OutdatedComponent { kind: kind.into(), digest, name, version, reason };
+            let listed = OutdatedComponent {
+                kind: kind.into(),
+                digest: slot.digest.clone(),
+                name: slot.name.clone(),
+                version,
+                reason: reason.to_owned(),
+                standard_name: standard_name.to_owned(),
+                is_disabled: !slot.enabled,
+            };
             found.push((slot, Outdated { listed, successor }));
         }
         Ok(found)
@@ -140,7 +152,7 @@ fn builder(component: &[u8], name: &str, version: &str) -> Builder {
     let released = instar_library::released(&digest_name(&component_digest(code)));
     match released.and_then(instar_library::find) {
         Some(shipped) if shipped.component == code => Builder::Other,
-        Some(shipped) => Builder::Release(successor(shipped, original.map(|_| name))),
+        Some(shipped) => Builder::Release(shipped.name, successor(shipped, original.map(|_| name))),
         None if (original.is_some() || instar_library::find(name).is_some())
             && is_older(version, FIRST_REPRODUCIBLE)
             && memchr::memmem::find(code, OWN_BUILD).is_some() =>

@@ -6,6 +6,7 @@
 use std::mem::{Discriminant, discriminant};
 use std::time::{Duration, Instant};
 
+use instar_config::release;
 use instar_runtime::QueryError;
 use proto::instar::log::Slots;
 use proto::instar::log::upgrade_progress::Pace;
@@ -23,29 +24,25 @@ pub struct Conditions<'a> {
     pub alarms: Result<usize, QueryError>,
 }
 
+/// The pace of the upgrade, or the one that it would begin with. A restored cluster skips the default
+/// delay, but not a longer one that an operator has chosen.
+pub fn pace(slots: &Slots, survey: &Survey) -> Pace {
+    let skips_delay = survey.is_restored && survey.delay <= release::DEFAULT_DELAY;
+    let first = if skips_delay { Pace::Restored } else { Pace::Delayed };
+    progress(slots).map_or(first, |it| it.pace())
+}
+
+#[derive(Default)]
 pub struct Pacer {
-    /// Whether this process has started a restored cluster, and has seen no other release in it.
-    is_restored: bool,
     /// The step that nothing but time holds back, and since when.
     timer: Option<(Discriminant<Step>, Instant)>,
 }
 
 impl Pacer {
-    pub fn new(is_restored: bool) -> Self {
-        Self { is_restored, timer: None }
-    }
-
-    /// The pace of the upgrade, or the one that it would begin with.
-    pub fn pace(&self, slots: &Slots) -> Pace {
-        let first = if self.is_restored { Pace::Restored } else { Pace::Delayed };
-        progress(slots).map_or(first, |it| it.pace())
-    }
-
     /// What the plan's step waits for. `None` if it may run now, or if there is none.
     pub fn wait(&mut self, plan: &Plan, conditions: Conditions) -> Option<UpgradeWait> {
         let survey = conditions.survey;
-        self.is_restored &= !survey.is_mixed();
-        let (step, pace) = (plan.step.as_ref()?, self.pace(&plan.slots));
+        let (step, pace) = (plan.step.as_ref()?, pace(&plan.slots, survey));
         // That step changes nothing but the record.
         if matches!(step, Step::Complete) {
             return None;

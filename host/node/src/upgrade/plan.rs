@@ -24,6 +24,7 @@ use super::outdated::{Finder, Outdated, Successor};
 
 /// An upload leaves this multiple of its size free, so that it is never what fills a disk or the quota.
 const SPACE_FACTOR: u64 = 4;
+const DISABLED: &str = "it is disabled";
 const ROLLED_BACK: &str = "its successor was rolled back";
 
 pub fn wait_for(reason: Reason, detail: String) -> UpgradeWait {
@@ -38,8 +39,8 @@ pub enum Step {
     ActivateMachine(Successor),
     FinaliseMachine,
     /// Checks the module's settings first.
-    UploadModule(ModuleSlot, Successor),
-    ActivateModule(ModuleSlot, Successor),
+    UploadModule(Box<ModuleSlot>, Successor),
+    ActivateModule(Box<ModuleSlot>, Successor),
     Complete,
 }
 
@@ -135,7 +136,9 @@ impl Planner {
             let fate = match (successor, slot) {
                 (None, _) => Fate::Left(listed.reason.clone()),
                 (Some(successor), None) => self.fate_of_machine(&subject, successor)?,
-                (Some(successor), Some(slot)) => self.fate_of_module(&subject, slot, successor)?,
+                (Some(successor), Some(slot)) => {
+                    self.fate_of_module(&subject, slot.into(), successor)?
+                }
             };
             match fate {
                 Fate::Left(reason) => left.push(OutdatedComponent { reason, ..listed }),
@@ -194,11 +197,11 @@ impl Planner {
     fn fate_of_module(
         &self,
         subject: &Subject,
-        slot: ModuleSlot,
+        slot: Box<ModuleSlot>,
         successor: Successor,
     ) -> Result<Fate, StorageError> {
         if !slot.enabled {
-            return Ok(Fate::Left("it is disabled".to_owned()));
+            return Ok(Fate::Left(DISABLED.to_owned()));
         }
         if slot.previous == successor.digest[..] || has_activated(subject.slots, &successor.digest)
         {
@@ -269,7 +272,12 @@ impl Subject<'_> {
 /// Why the complete upgrade has not replaced a component.
 fn recorded_reason(slots: &Slots, digest: &Bytes) -> String {
     let left = slots.upgrade.iter().flat_map(|it| &it.left).find(|it| it.digest == *digest);
-    left.map_or("it was activated after the upgrade", |it| &it.reason).to_owned()
+    match left.map(|it| it.reason.as_str()) {
+        None => "it was activated after the upgrade",
+        Some(DISABLED) => "it was disabled during the upgrade",
+        Some(reason) => reason,
+    }
+    .to_owned()
 }
 
 fn wait_for_operator(slots: &Slots) -> Option<UpgradeWait> {

@@ -3,6 +3,7 @@
 //! Members are queried directly. Their membership records may be stale, because a binary may have been
 //! rolled back.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -44,6 +45,8 @@ pub struct Survey {
     pub delay: Duration,
     /// For how long the member that started last has been ready.
     pub ready_for: Duration,
+    /// Whether a member knows that the cluster was restored, and has run only this release since.
+    pub is_restored: bool,
 }
 
 impl Survey {
@@ -62,6 +65,7 @@ impl Survey {
                     None => {}
                 }
                 survey.ready_for = survey.ready_for.min(Duration::from_millis(described.ready_ms));
+                survey.is_restored |= described.is_restored;
                 member = with_description(member, described);
             } else if !record.data_incarnation.is_empty() {
                 member.environments = record.environments;
@@ -134,13 +138,20 @@ pub struct Surveyor {
     settings: Settings,
     /// Set when `Node::ready` returns.
     ready_since: OnceLock<Instant>,
+    is_restored: AtomicBool,
 }
 
 impl Surveyor {
-    /// Call it on the Raft runtime.
-    pub fn new(peers: Arc<Peers>, settings: Settings) -> Arc<Self> {
+    /// Call it on the Raft runtime. `is_restored` says whether this process starts a restored cluster.
+    pub fn new(peers: Arc<Peers>, settings: Settings, is_restored: bool) -> Arc<Self> {
         let runtime = tokio::runtime::Handle::current();
-        Arc::new(Self { peers, runtime, settings, ready_since: OnceLock::new() })
+        Arc::new(Self {
+            peers,
+            runtime,
+            settings,
+            ready_since: OnceLock::new(),
+            is_restored: is_restored.into(),
+        })
     }
 
     pub fn own_id(&self) -> u64 {
@@ -177,6 +188,7 @@ impl Surveyor {
             is_starting: !self.is_ready(),
             ready_ms: self.ready_since.get().map_or(0, |since| ms(since.elapsed())),
             auto_finalise_delay_ms: settings.auto_finalise_delay.map(ms),
+            is_restored: self.is_restored.load(Ordering::Relaxed),
             start_flags: Some(settings.start_flags.describe(&status.members.applied().records())),
         }
     }
@@ -189,7 +201,12 @@ impl Surveyor {
             async move { (id, record, task.await.ok().flatten()) }
         };
         let queries: Vec<_> = membership.stored.nodes().map(spawn_query).collect();
-        Survey::of(join_all(queries).await)
+        let survey = Survey::of(join_all(queries).await);
+        // A restored cluster that the previous release has served in can return to that release.
+        if survey.is_mixed() {
+            self.is_restored.store(false, Ordering::Relaxed);
+        }
+        survey
     }
 
     async fn ask(&self, id: u64) -> Option<DescribeResponse> {

@@ -67,27 +67,25 @@ fn every_member_must_serve_on_this_release() {
         let found = survey(other.clone()).obstacles().expect(obstacle);
         assert!(found.starts_with("member 2 ") && found.contains(obstacle), "{found}");
         let requested = plan(Step::FinaliseMachine, Some(Pace::Requested));
-        assert_eq!(reason(&mut Pacer::new(true), &requested, other), Some(Reason::Members));
+        assert_eq!(reason(&mut Pacer::default(), &requested, other), Some(Reason::Members));
     }
 }
 
 #[test]
-fn longest_delay_counts_unless_the_cluster_is_restored() {
-    let begin = plan(Step::Begin, None);
-    let slow = Some(member(Some(HOUR_MS)));
-    assert_eq!(reason(&mut Pacer::new(false), &begin, Some(member(Some(0)))), None);
-    assert_eq!(reason(&mut Pacer::new(false), &begin, slow.clone()), Some(Reason::Delay));
-    let mut restored = Pacer::new(true);
-    assert_eq!(reason(&mut restored, &begin, slow.clone()), None);
-    // A restored cluster that the previous release has served in can return to that release.
-    let previous = DescribeResponse { version: "0.7.0".to_owned(), ..member(None) };
-    assert_eq!(reason(&mut restored, &begin, Some(previous)), Some(Reason::Members));
-    assert_eq!(reason(&mut restored, &begin, slow), Some(Reason::Delay));
+fn longest_delay_counts_and_a_restored_cluster_skips_only_the_default() {
+    let waits = |delay_ms, is_restored| {
+        let other = DescribeResponse { is_restored, ..member(Some(delay_ms)) };
+        reason(&mut Pacer::default(), &plan(Step::Begin, None), Some(other))
+    };
+    assert_eq!(waits(0, false), None);
+    assert_eq!(waits(600_000, false), Some(Reason::Delay));
+    assert_eq!(waits(600_000, true), None);
+    assert_eq!(waits(HOUR_MS, true), Some(Reason::Delay));
 }
 
 #[test]
 fn restart_of_a_member_starts_the_delay_again() {
-    let (mut pacer, begin) = (Pacer::new(false), plan(Step::Begin, None));
+    let (mut pacer, begin) = (Pacer::default(), plan(Step::Begin, None));
     let restarted = DescribeResponse { ready_ms: 0, ..member(Some(1)) };
     assert_eq!(reason(&mut pacer, &begin, Some(restarted.clone())), Some(Reason::Delay));
     std::thread::sleep(Duration::from_millis(2));
@@ -97,7 +95,7 @@ fn restart_of_a_member_starts_the_delay_again() {
 
 #[test]
 fn one_member_holds_each_step_until_an_operator_finalises() {
-    let held = |step, pace| reason(&mut Pacer::new(true), &plan(step, pace), Some(member(None)));
+    let held = |step, pace| reason(&mut Pacer::default(), &plan(step, pace), Some(member(None)));
     assert_eq!(held(Step::Begin, None), Some(Reason::Hold));
     assert_eq!(held(Step::FinaliseMachine, Some(Pace::Restored)), Some(Reason::Hold));
     assert_eq!(held(Step::FinaliseMachine, Some(Pace::Requested)), Some(Reason::Probation));
@@ -105,7 +103,7 @@ fn one_member_holds_each_step_until_an_operator_finalises() {
 
 #[test]
 fn alarm_and_operators_probation_keep_a_step_from_running() {
-    let (mut pacer, mut begin) = (Pacer::new(true), plan(Step::Begin, None));
+    let (mut pacer, mut begin) = (Pacer::default(), plan(Step::Begin, None));
     let survey = survey(Some(member(Some(0))));
     let wait = pacer.wait(&begin, Conditions { survey: &survey, alarms: Ok(1) });
     assert_eq!(wait.map(|it| it.reason()), Some(Reason::Alarm));

@@ -121,9 +121,6 @@ pub async fn upgrade_waits_for_a_hold_a_member_and_an_alarm_and_stays_rolled_bac
     cluster.members[2].set_flag("auto-finalise-delay", "1h");
     cluster.members[2].start().await?;
     must_wait_for(&cluster.members[0], "alarm", "alarm list").await?;
-    // No member then remembers that the cluster was restored.
-    cluster.kill_all();
-    cluster.start_all().await?;
     ctl.succeeds("alarm disarm").await?;
     must_wait_for(&cluster.members[0], "delay", "to serve for another 3").await?;
 
@@ -197,6 +194,9 @@ pub async fn upgrade_replaces_standard_modules_and_nothing_of_the_users(
             "{new:?}"
         );
     }
+    ctl.succeeds("module activate queue").await?;
+    ctl.doctor_says("no upgrade replaces it: it was disabled during the upgrade").await?;
+    ctl.succeeds("module disable queue").await?;
     must_roll_back_only_the_upgrade(member, &ctl).await?;
     Ok(Verdict::Passed)
 }
@@ -217,6 +217,8 @@ async fn must_roll_back_only_the_upgrade(member: &mut Member, ctl: &Ctl) -> Resu
         outdated(&status)[3] == json!(["tickets", "its successor was rolled back"]),
         "{status}"
     );
+    ctl.doctor_says("`instarctl module install counter --as tickets` updates").await?;
+    ctl.doctor_says("ok    module queue").await?;
     let added =
         member.client().call_json("tickets", "add", json!({ "key": "/tickets/next" })).await?;
     ensure!(added["value"] == 2, "{added}");

@@ -3,6 +3,22 @@
 use super::*;
 
 #[test]
+fn upgrade_is_held_in_either_spelling() {
+    assert_eq!(config(&[]).auto_finalise_delay, Some(crate::release::DEFAULT_DELAY));
+    for held in [
+        read(&["--auto-finalise-delay=never"], &[]),
+        read(&["--auto-finalize-delay=never"], &[]),
+        read(&[], &[("ETCD_AUTO_FINALIZE_DELAY", "never")]),
+        from_file("auto-finalize-delay: never"),
+    ] {
+        assert!(
+            matches!(&held, Ok(Invocation::Serve(it)) if it.auto_finalise_delay.is_none()),
+            "{held:?}"
+        );
+    }
+}
+
+#[test]
 fn config_file_replaces_the_flags() {
     let text = "name: 'a'\ndata-dir:\nheartbeat-interval: 50\nlisten-client-urls: http://127.0.0.1:1\n\
                 grpc-keepalive-min-time: 7000000000\nlog-outputs: [stdout, stderr]\nlogger: zap\n\
