@@ -124,6 +124,8 @@ fn vote_response(response: openraft::raft::VoteResponse<TypeConfig>) -> pb::Vote
 pub fn proposals_from_pb(message: pb::ProposeRequest, time_left: Duration) -> Vec<Proposal> {
     let now = Instant::now();
     let timeouts = message.timeouts_ms.into_iter().map(|ms| Duration::from_millis(ms.into()));
+    // No command may be dropped: the sender matches the results by their position.
+    let timeouts = timeouts.chain(std::iter::repeat(time_left));
     let proposal = |(command, timeout): (_, Duration)| Proposal {
         command: types::command_from_pb(command),
         deadline: now + timeout.min(time_left),
