@@ -77,10 +77,7 @@ const DEPLOY: Command = Command::new(
 )
 .examples(&[
     ("instarctl machine deploy", "deploy the project in this directory"),
-    (
-        "instarctl machine deploy --built-in --finalise",
-        "upgrade a cluster that runs the built-in state machine",
-    ),
+    ("instarctl machine deploy --built-in --finalise", "return to the built-in state machine"),
 ])
 .flags(&[
     BUILT_IN,

@@ -9,6 +9,7 @@
 //!
 //! Invariants:
 //! - The next step follows from the replicated state, so a new leader continues where the last one stopped.
+//!   When that step is due depends on what the members report: their flags, their uptime, and a restore.
 //! - Until the first step, this member writes and sends nothing that the previous release cannot read.
 //! - Only a component whose digest is that of a release's build is replaced (`outdated`), and at most once.
 //! - Nothing here affects the result of an entry.

@@ -1,7 +1,7 @@
 //! Decides whether the next step of an upgrade may run now.
 //!
 //! Each member keeps its own timer, so a new leader need not wait again. A restart of any member, an
-//! alarm, or a member that does not respond starts that timer anew.
+//! alarm, or a member that does not respond restarts that timer.
 
 use std::mem::{Discriminant, discriminant};
 use std::time::{Duration, Instant};

@@ -280,7 +280,7 @@ fn recorded_reason(slots: &Slots, digest: &Bytes) -> String {
     .to_owned()
 }
 
-fn wait_for_operator(slots: &Slots) -> Option<UpgradeWait> {
+pub fn wait_for_operator(slots: &Slots) -> Option<UpgradeWait> {
     let detail = if slots.migration.is_some() {
         "the end of the state machine's migration"
     } else if slots.on_probation && !is_upgrade_on_probation(slots) {

@@ -112,6 +112,15 @@ fn alarm_and_operators_probation_keep_a_step_from_running() {
 }
 
 #[test]
+fn operators_probation_and_migration_make_the_upgrade_wait() {
+    let waits = |slots: Slots| super::plan::wait_for_operator(&slots).map(|it| it.reason());
+    assert_eq!(waits(Slots::default()), None);
+    assert_eq!(waits(Slots { on_probation: true, ..Default::default() }), Some(Reason::Operator));
+    let migration = Some(Default::default());
+    assert_eq!(waits(Slots { migration, ..Default::default() }), Some(Reason::Operator));
+}
+
+#[test]
 fn module_is_left_if_its_successor_converts_rows_or_rejects_the_settings() {
     let judged = |checked| objection(checked).expect("no local failure");
     assert_eq!(judged(Ok(Checked { has_activation_hook: false })), None);
