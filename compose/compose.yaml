@@ -3,6 +3,8 @@
 #   docker compose up --detach
 #   docker compose --profile monitoring up --detach     # and Prometheus on :9090, Grafana on :3000
 #
+# The cluster has neither TLS nor authentication, so its ports are published only on loopback.
+#
 # To turn on the continuous archive (docs/archive.md), set these first:
 #
 #   INSTAR_ARCHIVE_URL=file:///var/lib/instar-archive   # a volume; or s3://…, with the AWS_ variables
@@ -34,6 +36,8 @@ x-environment: &environment
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_INITIAL_CLUSTER: etcd1=http://etcd1:2380,etcd2=http://etcd2:2380,etcd3=http://etcd3:2380
   ETCD_INITIAL_CLUSTER_TOKEN: instar-compose
+  # Keeps a web page from reaching the published ports by DNS rebinding.
+  ETCD_HOST_WHITELIST: localhost,127.0.0.1,etcd1,etcd2,etcd3
   # A member that has lost its volume rejoins by itself (docs/operations.md).
   ETCD_AUTO_JOIN: "true"
   ETCD_ARCHIVE_URL: ${INSTAR_ARCHIVE_URL:-}
@@ -60,7 +64,7 @@ services:
       ETCD_NAME: etcd1
       ETCD_ADVERTISE_CLIENT_URLS: http://etcd1:2379
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://etcd1:2380
-    ports: ["2379:2379"]
+    ports: ["127.0.0.1:2379:2379"]
     volumes: ["etcd1:/var/lib/instar", "archive:/var/lib/instar-archive"]
 
   etcd2:
@@ -72,7 +76,7 @@ services:
       ETCD_NAME: etcd2
       ETCD_ADVERTISE_CLIENT_URLS: http://etcd2:2379
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://etcd2:2380
-    ports: ["22379:2379"]
+    ports: ["127.0.0.1:22379:2379"]
     volumes: ["etcd2:/var/lib/instar", "archive:/var/lib/instar-archive"]
 
   etcd3:
@@ -84,7 +88,7 @@ services:
       ETCD_NAME: etcd3
       ETCD_ADVERTISE_CLIENT_URLS: http://etcd3:2379
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://etcd3:2380
-    ports: ["32379:2379"]
+    ports: ["127.0.0.1:32379:2379"]
     volumes: ["etcd3:/var/lib/instar", "archive:/var/lib/instar-archive"]
 
   prometheus:
@@ -92,7 +96,7 @@ services:
     profiles: [monitoring]
     restart: unless-stopped
     networks: [cluster]
-    ports: ["9090:9090"]
+    ports: ["127.0.0.1:9090:9090"]
     volumes:
       - ./prometheus.yaml:/etc/prometheus/prometheus.yml:ro
       - ./alerts.yaml:/etc/prometheus/alerts.yaml:ro
@@ -108,7 +112,7 @@ services:
       # Anyone who can reach this port can view the dashboards.
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /var/lib/grafana/dashboards/instar.json
-    ports: ["3000:3000"]
+    ports: ["127.0.0.1:3000:3000"]
     volumes:
       - ./grafana/provisioning:/etc/grafana/provisioning:ro
       - ./grafana/dashboards:/var/lib/grafana/dashboards:ro

@@ -5,6 +5,23 @@
 #
 # Generated from compose/helm/instar by `INSTAR_WRITE_DOCS=1 cargo xtask manifests`.
 ---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: instar
+  labels: {app: "instar"}
+spec:
+  podSelector:
+    matchExpressions: [{"key":"app","operator":"In","values":["instar","instar-replica"]}]
+  policyTypes: [Ingress]
+  ingress:
+    # Whoever reaches the peer port without TLS can read and write everything.
+    - ports: [{port: 2380}]
+      from:
+        - podSelector:
+            matchExpressions: [{"key":"app","operator":"In","values":["instar","instar-replica"]}]
+    - ports: [{port: 2379}, {port: 2381}]
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -104,6 +121,11 @@ spec:
             - |
               # Runs once in each new pod, before its member starts.
               data=/var/lib/instar/data
+              # With authentication on, a member without a peer certificate cannot add or replace itself.
+              lacks_credentials() {
+                [ ! -f $data/member/identity ] && [ "$PEER_TLS" != true ] && [ -n "${ETCDCTL_USER:-}" ] &&
+                  case $(instarctl auth status 2>&1) in *"Status: true"*) true ;; *) false ;; esac
+              }
               if [ -f $data/member/identity ] && [ "$AUTO_JOIN" != true ]; then exit 0; fi
               if [ ! -f $data/member/identity ] && [ "$REGISTER" != true ]; then
                 # If all members started without data, they would found an empty cluster.
@@ -113,7 +135,11 @@ spec:
                   echo "from a survivor, or uninstall and restore: see docs/kubernetes.md."
                   sleep 5
                 done
-                exit 0
+                if [ "${IS_VOTER:-}" != true ] || ! lacks_credentials; then exit 0; fi
+              fi
+              if [ "$AUTO_JOIN" = true ] && lacks_credentials; then
+                old=$(instarctl member list | awk -F ', ' -v url="$PEER_URL" '$4 == url { print $1 }')
+                if [ -n "$old" ]; then instarctl member remove "$old"; fi
               fi
               if ! members=$(instarctl member list); then
                 # A member with data must be able to start without a quorum. A new replica cannot.
@@ -134,6 +160,7 @@ spec:
             - {name: PEER_URL, value: "http://$(POD).instar:2380"}
             - {name: AUTO_JOIN, value: "true"}
             - {name: REGISTER, value: "false"}
+            - {name: PEER_TLS, value: "false"}
             - {name: IS_VOTER, value: "true"}
             - name: ETCDCTL_ENDPOINTS
               value: http://instar-client:2379

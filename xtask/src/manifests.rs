@@ -32,6 +32,16 @@ const INVALID_VALUES: [&str; 5] = [
     "autoJoin=yes",
     "compaction.mode=revision",
 ];
+/// Without a cluster, the chart's defaults render only with this.
+const WITHOUT_PEER_TLS: &str = "tls.peer.generate=false";
+/// Values without a cluster, and what the chart must ask for. With none, it must render.
+const REQUIRED: [(&str, Option<&str>); 5] = [
+    ("replicas=3", Some("tls.peer.secretName")),
+    ("auth.rootPassword.secretName=r", Some("tls.peer.secretName")),
+    ("auth.rootPassword.secretName=r,tls.peer.secretName=p", Some("initialClusterState=new")),
+    ("auth.rootPassword.secretName=r,tls.peer.secretName=p,initialClusterState=new", None),
+    ("auth.rootPassword.secretName=r,initialClusterState=existing", None),
+];
 const COMPOSE: &str = "compose/compose.yaml";
 /// Each unit in `compose/systemd`, and its binary.
 const UNITS: [(&str, &str); 2] = [
@@ -86,11 +96,21 @@ fn chart(program: &Path) -> Result<Vec<PathBuf>, String> {
         helm.current_dir(setup::workspace().join(CHART)).args(arguments);
         helm
     };
-    let render =
-        |option, value| setup::output(&mut helm(&["template", "instar", ".", option, value]));
+    let template = |more: &[&str]| setup::output(helm(&["template", "instar", "."]).args(more));
+    let render = |option, value| template(&[option, value, "--set", WITHOUT_PEER_TLS]);
+    for (values, required) in REQUIRED {
+        match (template(&["--set", values]), required) {
+            (Ok(text), None) if text.contains("kind: NetworkPolicy") => {}
+            (Err(error), Some(required)) if error.contains(required) => {}
+            (result, _) => {
+                return Err(format!("{CHART} with {values} needs {required:?}: {result:?}"));
+            }
+        }
+    }
     let mut rendered = Vec::new();
     for (number, values) in VALUES.into_iter().enumerate() {
-        setup::run(&mut helm(&["lint", ".", "--strict", "--quiet", "--values", values]))?;
+        let mut lint = helm(&["lint", ".", "--strict", "--quiet", "--values", values]);
+        setup::run(lint.args(["--set", WITHOUT_PEER_TLS]))?;
         let file = setup::target_directory().join(format!("chart-{number}.yaml"));
         fs::write(&file, render("--values", values)?).map_err(at(&file))?;
         rendered.push(file);

@@ -16,9 +16,10 @@ imagePullSecrets: []
 replicas: 3
 # Members add and replace themselves, so a lost volume needs no operator: auto, true or false.
 autoJoin: auto
-# Set this to `existing` once the cluster runs: members without data then never found an empty one.
-# Without autoJoin, you need that before you add or replace a member with `instarctl`.
-initialClusterState: new
+# auto, new or existing. Set `existing` once the cluster runs: members without data then never found
+# an empty one. Without autoJoin, you need that before you add or replace a member with `instarctl`.
+# `auto` is `new`. With a root password, `helm template` and Argo CD need you to choose.
+initialClusterState: auto
 # Members are named NAME-0.NAME.NAMESPACE.svc.DOMAIN. If this is empty, they are named NAME-0.NAME,
 # which resolves only in their namespace. Do not change it after the installation.
 clusterDomain: cluster.local
@@ -71,8 +72,8 @@ tls:
     # Peers always verify each other. Do not turn this on or off after the installation: the peer
     # URLs are part of the membership.
     secretName: ""
-    # Without a secretName, the chart makes the Secret NAME-peer-tls: auto, true or false. `auto` does
-    # not in `helm template`, which would make another key each time.
+    # Without a secretName, the chart makes the Secret NAME-peer-tls: auto, true or false. `helm template`
+    # and Argo CD would make another key each time, so there a new cluster needs a secretName, or false.
     generate: auto
 
 # The continuous archive. An empty URL turns it off.
@@ -118,6 +119,11 @@ extraEnv: []
 service:
   type: ClusterIP
   annotations: {}
+
+# Lets only members reach the peer port, and anyone the client and metrics ports. Policies add up, so
+# turn this off if a policy of your own limits the clients.
+networkPolicy:
+  enabled: true
 
 podDisruptionBudget:
   enabled: true

@@ -1,5 +1,10 @@
 # Runs once in each new pod, before its member starts.
 data=/var/lib/instar/data
+# With authentication on, a member without a peer certificate cannot add or replace itself.
+lacks_credentials() {
+  [ ! -f $data/member/identity ] && [ "$PEER_TLS" != true ] && [ -n "${ETCDCTL_USER:-}" ] &&
+    case $(instarctl auth status 2>&1) in *"Status: true"*) true ;; *) false ;; esac
+}
 if [ -f $data/member/identity ] && [ "$AUTO_JOIN" != true ]; then exit 0; fi
 if [ ! -f $data/member/identity ] && [ "$REGISTER" != true ]; then
   # If all members started without data, they would found an empty cluster.
@@ -9,7 +14,11 @@ if [ ! -f $data/member/identity ] && [ "$REGISTER" != true ]; then
     echo "from a survivor, or uninstall and restore: see docs/kubernetes.md."
     sleep 5
   done
-  exit 0
+  if [ "${IS_VOTER:-}" != true ] || ! lacks_credentials; then exit 0; fi
+fi
+if [ "$AUTO_JOIN" = true ] && lacks_credentials; then
+  old=$(instarctl member list | awk -F ', ' -v url="$PEER_URL" '$4 == url { print $1 }')
+  if [ -n "$old" ]; then instarctl member remove "$old"; fi
 fi
 if ! members=$(instarctl member list); then
   # A member with data must be able to start without a quorum. A new replica cannot.

@@ -54,6 +54,25 @@ peer:
 resources: {{ .Values.resources | default (ternary $requests dict $isProduction) | toJson }}
 {{- end }}
 
+{{/*
+Fails where lookups would have made the installation safer: they let the chart keep a generated peer
+certificate, and remember that the cluster has been founded.
+*/}}
+{{- define "instar.checkSafety" -}}
+{{- if and (not (include "instar.seesCluster" .)) (ne .Values.initialClusterState "existing") }}
+{{- $needs := list }}
+{{- if and (not .Values.tls.peer.secretName) (eq (toString (dig "tls" "peer" "generate" false .Values.AsMap)) "auto") }}
+{{- $needs = append $needs "tls.peer.secretName, a Secret with the peers' certificate (or tls.peer.generate=false, with which any pod that reaches the peer port gets all data)" }}
+{{- end }}
+{{- if and (dig "auth" "rootPassword" "secretName" "" .Values.AsMap) (eq .Values.initialClusterState "auto") }}
+{{- $needs = append $needs "initialClusterState=new, and change that to existing once the cluster runs, or pods that have lost their volumes found an empty cluster without a password" }}
+{{- end }}
+{{- if $needs }}
+{{- fail (printf "the chart cannot see the cluster, as under `helm template` or Argo CD. For an installation that already runs, set initialClusterState=existing, and if `helm install` has made it, tls.peer.secretName=%s-peer-tls. For a new one, set %s" (include "instar.name" .) (join "; and set " $needs)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* Not empty if lookups work: a cluster answers with a list, even if that has no items. */}}
 {{- define "instar.seesCluster" -}}
 {{ if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end }}

@@ -1,3 +1,4 @@
+{{- include "instar.checkSafety" . }}
 {{- include "instar.statefulSet" (dict "root" . "isReplica" false) }}
 {{- if (.Values.readReplicas | default dict).count }}
 ---
@@ -124,6 +125,7 @@ spec:
             - {name: PEER_URL, value: {{ $peerURL | replace "ETCD_NAME" "POD" | quote }}}
             - {name: AUTO_JOIN, value: {{ quote $resolved.autoJoin }}}
             - {name: REGISTER, value: {{ quote $registers }}}
+            - {name: PEER_TLS, value: {{ not (empty $peer.secretName) | quote }}}
             - {name: IS_VOTER, value: {{ not $isReplica | quote }}}
             {{- if $resolved.foundsOnce }}
             - name: FOUNDED
@@ -187,7 +189,7 @@ spec:
             - --initial-advertise-peer-urls={{ $peerURL }}
             - --initial-cluster={{ include "instar.initialCluster" . }}{{ if $isReplica }},$(ETCD_NAME)={{ $peerURL }}{{ end }}
             - --initial-cluster-token={{ $cluster }}
-            - --initial-cluster-state={{ ternary "existing" .Values.initialClusterState $isReplica }}
+            - --initial-cluster-state={{ ternary "existing" .Values.initialClusterState $isReplica | replace "auto" "new" }}
             {{- if $resolved.autoJoin }}
             - --auto-join
             {{- end }}
