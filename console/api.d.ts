@@ -381,6 +381,7 @@ declare namespace Api {
     "Tenants/List": [Empty, { tenants?: Tenant[] }];
 
     "Auth/Authenticate": [{ name: string; password: string }, { token: string }];
+    "Tokens/SignOut": [Empty, Empty];
     "Auth/AuthStatus": [Empty, { enabled?: boolean }];
     "Auth/AuthEnable": [Empty, unknown];
     "Auth/AuthDisable": [Empty, unknown];

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-const FILES: [&str; 17] = [
+const FILES: [&str; 18] = [
     "etcd/api/etcdserverpb/raft_internal.proto",
     "etcd/api/v3electionpb/v3election.proto",
     "etcd/api/v3lockpb/v3lock.proto",
@@ -19,6 +19,7 @@ const FILES: [&str; 17] = [
     "instar/peer.proto",
     "instar/takeover.proto",
     "instar/tenant.proto",
+    "instar/token.proto",
     "instar/upgrade.proto",
 ];
 

@@ -25,11 +25,10 @@ const PAGES: [&str; 3] = ["/ui", "/ui/", "/ui/index.html"];
 /// `localhost`.
 pub(crate) fn check(head: &Parts, is_secure: bool, host_names: &[String]) -> Result<(), Error> {
     let header = |name: &str| head.headers.get(name).map(|it| it.to_str().unwrap_or_default());
-    let authority = head.uri.authority().map(Authority::as_str);
-    let authority = authority.or_else(|| header(HOST.as_str())).unwrap_or_default();
+    let authority = authority(head);
     // DNS rebinding cannot defeat TLS.
-    if !is_secure {
-        check_host(authority, host_names)?;
+    if !is_secure && let Some(host) = unknown_host(authority, host_names) {
+        return Err(Error::UnknownHost(host));
     }
     let site = header("sec-fetch-site");
     let has_valid_origin = match header(ORIGIN.as_str()) {
@@ -48,16 +47,23 @@ pub(crate) fn check(head: &Parts, is_secure: bool, host_names: &[String]) -> Res
     }
 }
 
-/// Rejects a name whose DNS records someone else may control.
-fn check_host(authority: &str, host_names: &[String]) -> Result<(), Error> {
+/// The host and port that a request is addressed to.
+pub fn authority(head: &Parts) -> &str {
+    let host = || head.headers.get(HOST)?.to_str().ok();
+    head.uri.authority().map(Authority::as_str).or_else(host).unwrap_or_default()
+}
+
+/// The host of `authority`, if it is a name whose DNS records someone else may control.
+pub fn unknown_host(authority: &str, host_names: &[String]) -> Option<String> {
     let parsed = if authority.contains('@') { None } else { authority.parse::<Authority>().ok() };
     let host = parsed.as_ref().map_or(authority, |it| it.host().trim_matches(['[', ']']));
     let mut names = host_names.iter().map(String::as_str).chain(["localhost"]);
     let is_known = host.parse::<IpAddr>().is_ok() || names.any(|it| it.eq_ignore_ascii_case(host));
-    if parsed.is_some() && is_known { Ok(()) } else { Err(Error::UnknownHost(host.to_owned())) }
+    (parsed.is_none() || !is_known).then(|| host.to_owned())
 }
 
-fn is_own_origin(origin: &str, authority: &str, is_secure: bool) -> bool {
+/// Whether a page of `origin` has come from the server at `authority`.
+pub fn is_own_origin(origin: &str, authority: &str, is_secure: bool) -> bool {
     let Some((scheme, host)) = origin.split_once("://") else { return false };
     // A proxy may terminate TLS, but a page that was loaded without TLS must not use a connection
     // that has it.

@@ -33,5 +33,6 @@ mod tools;
 
 pub use console::{Connection, Console, Settings, is_same_origin, not_served};
 pub use files::File;
+pub use guard::{authority, is_own_origin, unknown_host};
 pub use member::{CallError, Member, Messages};
 pub use message::Body;

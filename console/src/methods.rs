@@ -77,6 +77,8 @@ pub(crate) const METHODS: &[(&str, Access)] = &[
     ("instar.v1.Module/Remove", Write),
     ("instar.v1.Module/Call", Write),
     ("instar.v1.Tenants/List", Read),
+    // Whoever can sign in must be able to sign out.
+    ("instar.v1.Tokens/SignOut", Read),
 ];
 
 pub(crate) async fn call(

@@ -53,8 +53,13 @@ export async function userSeesOnlyWhatTheirRolesAllow(browser, cluster) {
     await tab.sees("draft", tab.main.locator(".insert"));
     assert.equal(await cluster.value("/teams/red/plan"), "shared word");
 
+    // A duplicated tab would have the same token.
+    const token = await tab.page.evaluate(() => sessionStorage.getItem("token") ?? "");
     await tab.press("Sign out", tab.page.getByRole("banner"));
     await tab.sees("This cluster requires authentication");
+    const request = { method: "POST", headers: { authorization: token }, body: '{"key":"YQ=="}' };
+    const ended = await fetch(new URL("/v3/kv/range", tab.page.url()), request);
+    assert.equal(ended.status, 401);
   });
 }
 

@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::select_ok;
 use hyper_util::rt::TokioIo;
-use instar_net::discovery::Tls;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::auth_client::AuthClient;
@@ -141,7 +140,7 @@ impl Client {
         let dial_deadline = Instant::now() + settings.dial_timeout;
         let connection = match first_dial(settings, Some(dial_deadline)).await {
             Err(failure) if failure.cause == Cause::NoConnection => {
-                eprintln!("Hint: {}", failure.hint);
+                err_line!("Hint: {}", failure.hint);
                 dial(settings, None, None, None).await?
             }
             dialled => dialled?,
@@ -214,9 +213,10 @@ impl Client {
     pub async fn authenticate(&self) -> Result<(), Failure> {
         let token = match self.settings.credentials.clone() {
             None => return Ok(()),
-            Some(Credentials::Token(token)) => token,
+            Some(Credentials::Token(token)) => token.expose().to_owned(),
             Some(Credentials::Password { user, password }) => {
-                let request = pb::AuthenticateRequest { name: user, password };
+                let request =
+                    pb::AuthenticateRequest { name: user, password: password.expose().to_owned() };
                 let response = self
                     .send(Retry::Read, |service| {
                         let mut client = self.auth(service);
@@ -235,9 +235,10 @@ impl Client {
                 }
             }
         };
-        let token = token
+        let mut token: MetadataValue<Ascii> = token
             .parse()
             .map_err(|_| Failure::error("the auth token is not a valid header value"))?;
+        token.set_sensitive(true);
         self.headers.replace(Headers { token: Some(token) });
         Ok(())
     }
@@ -292,14 +293,17 @@ impl Client {
         A: Future<Output = Result<Response<T>, Status>>,
     {
         let response = self.send(retry, &attempt).await;
-        let has_password = matches!(self.settings.credentials, Some(Credentials::Password { .. }));
-        // After these errors, the request has not been executed.
-        let token_errors = [Cause::InvalidToken, Cause::OldAuthRevision, Cause::UserEmpty];
-        if !has_password || !response.as_ref().is_err_and(|it| token_errors.contains(&it.cause)) {
+        if !response.as_ref().is_err_and(|failure| self.needs_login(failure.cause)) {
             return response;
         }
         self.authenticate().await?;
         self.send(retry, &attempt).await
+    }
+
+    /// Whether a request has had no effect, and may succeed with a new token.
+    pub fn needs_login(&self, cause: Cause) -> bool {
+        matches!(self.settings.credentials, Some(Credentials::Password { .. }))
+            && [Cause::InvalidToken, Cause::OldAuthRevision, Cause::UserEmpty].contains(&cause)
     }
 
     async fn send<T, F, A>(&self, retry: Retry, attempt: F) -> Result<T, Failure>
@@ -328,7 +332,7 @@ impl Client {
                 && let Some(hint) = probe::lack_of_leader(&self.settings, &self.endpoint()).await
                 && !self.has_hinted.replace(true)
             {
-                eprintln!("Hint: {hint}");
+                err_line!("Hint: {hint}");
             }
             if let Some(last) = &*last_error.borrow() {
                 logging::log("warn", "retrying until a member serves", &[("error", &last.message)]);
@@ -585,7 +589,8 @@ fn debug(settings: &Settings, message: &str, endpoint: &str, error: &str) {
 
 fn endpoint(address: &str, settings: &Settings) -> Result<Endpoint, Failure> {
     let socket = socket_path(address);
-    let secure = settings.is_secure(address);
+    let tls = settings.tls_for(address)?;
+    let secure = tls.is_some();
     if let Some(path) = socket
         && !secure
     {
@@ -610,10 +615,9 @@ fn endpoint(address: &str, settings: &Settings) -> Result<Endpoint, Failure> {
         )
     };
     let endpoint = configured(Endpoint::from_shared(uri).map_err(invalid)?, settings);
-    match (secure, &settings.tls) {
-        (false, _) => Ok(endpoint),
-        (true, Some(tls)) => tls.secure(endpoint).map_err(invalid),
-        (true, None) => Tls::by_default()?.secure(endpoint).map_err(invalid),
+    match tls {
+        None => Ok(endpoint),
+        Some(tls) => tls.secure(endpoint).map_err(invalid),
     }
 }
 

@@ -88,10 +88,10 @@ impl Failure {
     /// Prints the message and the hint on stderr.
     pub fn report(&self) {
         if !self.message.is_empty() {
-            eprintln!("Error: {}", without_private_keys(&self.message));
+            err_line!("Error: {}", without_private_keys(&self.message));
         }
         if !self.hint.is_empty() {
-            eprintln!("Hint: {}", self.hint);
+            err_line!("Hint: {}", self.hint);
         }
     }
 

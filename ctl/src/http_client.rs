@@ -10,7 +10,6 @@ use hyper::client::conn::http1;
 use hyper::header::HOST;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use instar_net::discovery::Tls;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 
@@ -32,10 +31,9 @@ pub async fn connect(settings: &Settings, endpoint: &str) -> io::Result<Box<dyn 
     let authority = authority(endpoint);
     let stream = TcpStream::connect(&authority).await?;
     stream.set_nodelay(true)?;
-    if !settings.is_secure(endpoint) {
+    let Some(tls) = settings.tls_for(endpoint).map_err(io::Error::other)? else {
         return Ok(Box::new(stream));
-    }
-    let tls = settings.tls.clone().map_or_else(Tls::by_default, Ok).map_err(io::Error::other)?;
+    };
     let host = authority.rsplit_once(':').map_or(&*authority, |(host, _)| host);
     Ok(Box::new(tls.secure_http1(host.trim_matches(['[', ']']), stream).await?))
 }

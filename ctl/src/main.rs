@@ -9,10 +9,19 @@
 //! - `client`, `settings`, `password`: the connection, global flags and password prompts.
 //! - `http_client`, `probe`: HTTP/1 requests, and what they show about an endpoint that fails.
 //! - `output`, `logging`, `failure`, `cause`: output formats, log lines, errors and exit codes.
+//! - `terminal`: escapes for a terminal, and standard error.
 //! - `go`: Go's formatting, for output that matches etcd's.
 //! - `size`: the sizes that flags take.
 //!
 //! DNS discovery and TLS are shared with the server, in `instar-net`.
+
+// Only `output::stdout` and `terminal` write text, so that none can control a terminal.
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
+/// Formats a line, and writes it to stderr.
+macro_rules! err_line {
+    ($($text:tt)*) => { $crate::terminal::write_err(&(format!($($text)*) + "\n")) };
+}
 
 mod cause;
 mod client;
@@ -28,9 +37,9 @@ mod probe;
 mod programs;
 mod settings;
 mod size;
+mod terminal;
 
 use std::ffi::OsString;
-use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
@@ -81,8 +90,7 @@ fn run(root: &'static Command, args: impl Iterator<Item = OsString>) -> Result<(
                 None => format!("Run '{} --help' for usage.", root.name),
             };
             let message = failure::without_private_keys(&error.message);
-            let text = format!("Error: {message}\n{after}\n");
-            _ = std::io::stderr().write_all(text.as_bytes());
+            err_line!("Error: {message}\n{after}");
             Err(Failure::silent(failure::ERROR))
         }
     }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use instar_config::ClientTls;
-use instar_net::discovery::{Tls, client_endpoints};
+use instar_config::{ClientTls, HIDDEN, Secret};
+use instar_net::discovery::{Tls, TlsError, client_endpoints};
 
 use crate::command_line::{Invocation, Value};
 use crate::failure::{self, Failure};
@@ -17,8 +17,8 @@ const COMMAND_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_
 /// How the client authenticates.
 #[derive(Clone, Debug)]
 pub enum Credentials {
-    Password { user: String, password: String },
-    Token(String),
+    Password { user: String, password: Secret },
+    Token(Secret),
 }
 
 #[derive(Clone, Debug)]
@@ -82,6 +82,18 @@ impl Settings {
         Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
     }
 
+    /// Returns these settings for a list of endpoints, written as in `--endpoints`.
+    pub fn for_list(&self, list: &str) -> Self {
+        Self { endpoints: list.split(',').map(endpoint).collect(), ..self.clone() }
+    }
+
+    /// The TLS of a connection to an endpoint, or `None` for plain text. Every connection asks here.
+    pub fn tls_for(&self, endpoint: &str) -> Result<Option<Tls>, TlsError> {
+        self.is_secure(endpoint)
+            .then(|| self.tls.clone().map_or_else(Tls::by_default, Ok))
+            .transpose()
+    }
+
     /// Whether an endpoint uses TLS. Its scheme decides; without one, the flags do.
     pub fn is_secure(&self, endpoint: &str) -> bool {
         match endpoint.split_once(':') {
@@ -122,22 +134,28 @@ fn endpoints(invocation: &Invocation) -> Result<Vec<String>, Failure> {
             let is_plaintext = endpoint.starts_with("http://");
             if is_plaintext {
                 let endpoint = go::quote(endpoint.as_bytes());
-                eprintln!("ignoring discovered insecure endpoint {endpoint}");
+                err_line!("ignoring discovered insecure endpoint {endpoint}");
             }
             !is_plaintext
         });
     }
     if found.is_empty() {
         let given = invocation.list("endpoints");
-        found = given.iter().map(|endpoint| with_lowercase_scheme(endpoint.trim())).collect();
+        found = given.iter().map(|given| endpoint(given)).collect();
     }
     Ok(found)
 }
 
-fn with_lowercase_scheme(endpoint: &str) -> String {
-    match endpoint.split_once("://") {
-        Some((scheme, rest)) => format!("{}://{rest}", scheme.to_ascii_lowercase()),
-        None => endpoint.to_owned(),
+/// An endpoint as a user has written it. As in etcdctl, a user and a password in a URL mean nothing. They are
+/// dropped here, so that no message shows them.
+fn endpoint(given: &str) -> String {
+    match given.trim().split_once("://") {
+        Some((scheme, rest)) => {
+            let scheme = scheme.to_ascii_lowercase();
+            let address = rest.rsplit_once('@').filter(|_| scheme.starts_with("http"));
+            format!("{scheme}://{}", address.map_or(rest, |(_, address)| address))
+        }
+        None => given.trim().to_owned(),
     }
 }
 
@@ -167,7 +185,7 @@ fn credentials(invocation: &Invocation) -> Result<Option<Credentials>, Failure> 
     let user = invocation.text("user");
     let token = invocation.text("auth-jwt-token");
     if !token.is_empty() {
-        return Ok(Some(Credentials::Token(token)));
+        return Ok(Some(Credentials::Token(token.into())));
     }
     password_of(&user, &invocation.text("password"), "Password: ")
 }
@@ -187,7 +205,7 @@ pub fn password_of(
         ("", None) => (user.to_owned(), password::prompt(prompt)?),
         (password, _) => (user.to_owned(), password.to_owned()),
     };
-    Ok(Some(Credentials::Password { user, password }))
+    Ok(Some(Credentials::Password { user, password: password.into() }))
 }
 
 /// Prints each global flag as its environment variable, for `--debug`.
@@ -195,7 +213,19 @@ fn show_flags(invocation: &Invocation) {
     let mut flags: Vec<&str> = invocation.inherited().map(|flag| flag.name).collect();
     flags.sort_unstable();
     for flag in flags {
-        eprintln!("{}={}", variable(flag), invocation.shown(flag));
+        let value = invocation.shown(flag);
+        let shown = match (flag, value.split_once(':')) {
+            ("user", Some((name, _))) => format!("{name}:{HIDDEN}"),
+            ("password" | "auth-jwt-token", _) if !value.is_empty() => HIDDEN.to_owned(),
+            ("endpoints", _) => {
+                format!(
+                    "[{}]",
+                    Vec::from_iter(invocation.list(flag).iter().map(|it| endpoint(it))).join(",")
+                )
+            }
+            _ => value,
+        };
+        err_line!("{}={shown}", variable(flag));
     }
 }
 
@@ -226,11 +256,11 @@ fn read_environment(invocation: &mut Invocation) -> Result<(), Failure> {
         }
         known.push(name);
     }
-    for (name, value) in std::env::vars_os() {
+    for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy().into_owned();
         if name.starts_with(VARIABLE_PREFIX) && !known.contains(&name) {
-            let variable = format!("{name}={}", value.display());
-            let fields = [("environment-variable", variable.as_str())];
+            // Without its value, because it may be a misspelt variable for the password.
+            let fields = [("environment-variable", name.as_str())];
             logging::log("warn", "unrecognized environment variable", &fields);
         }
     }

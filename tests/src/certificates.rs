@@ -72,8 +72,13 @@ impl Authority {
     }
 
     pub fn revocations(&self) -> Result<String> {
+        self.revoke(REVOKED)
+    }
+
+    /// Writes a list that names only this serial number, in place of the earlier one.
+    pub fn revoke(&self, serial: u64) -> Result<String> {
         let revoked = RevokedCertParams {
-            serial_number: REVOKED.into(),
+            serial_number: serial.into(),
             revocation_time: date_time_ymd(2020, 1, 1),
             reason_code: None,
             invalidity_date: None,

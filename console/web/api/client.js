@@ -73,11 +73,16 @@ function explained(error) {
 /** @param {string} name @param {string} body @param {Options} options */
 async function post(name, body, { signal, timeoutMs }) {
   for (;;) {
-    const token = name === "Auth/Authenticate" ? "" : credentials.token();
+    const isSignIn = name === "Auth/Authenticate";
+    const token = isSignIn ? "" : credentials.token();
     const signals = [signal ?? [], timeoutMs ? AbortSignal.timeout(timeoutMs) : []].flat();
     const response = await fetch(address(name), {
       method: "POST",
-      headers: { "content-type": "application/json", ...(token && { authorization: token }) },
+      headers: {
+        "content-type": "application/json",
+        ...(token && { authorization: token }),
+        ...(isSignIn && { "grpc-metadata-instar-may-sign-out": "true" }),
+      },
       body,
       signal: AbortSignal.any(signals),
     });
@@ -85,6 +90,8 @@ async function post(name, body, { signal, timeoutMs }) {
     const error = await rejection(response);
     // A module may fail a call with any status, so only the server's own texts count.
     if (!needsSignIn(error) || !error.message.startsWith("etcdserver: ")) throw error;
+    // The token has already ended.
+    if (name === "Tokens/SignOut") return new Response("{}");
     if (token === credentials.token()) await credentials.ask();
   }
 }

@@ -1,6 +1,6 @@
 // What surrounds every page: navigation, the user, the theme, and a banner during an outage.
 
-import { credentials } from "../api/client.js";
+import { call, credentials } from "../api/client.js";
 import { isOutage, messageOf } from "../api/error.js";
 import { sentence } from "../lib/format.js";
 import { cluster, hasQuorum, members, quorum, self } from "../state/cluster.js";
@@ -62,7 +62,14 @@ function unknownUser() {
   return notice("warn", title, advice, button("Sign in", signIn, "small"));
 }
 
-function signOut() {
+/** The tab keeps a token that the cluster could not end, so that the user can try again. */
+async function signOut() {
+  try {
+    await call("Tokens/SignOut", {});
+  } catch (cause) {
+    const advice = "Try again, or close the console's tabs so that the session expires.";
+    throw new Error(`You are still signed in. ${sentence(messageOf(cause))} ${advice}`, { cause });
+  }
   credentials.forget();
   location.reload();
 }

@@ -185,7 +185,8 @@ fn parse_short<'a>(
         else {
             return match letter {
                 'h' => Ok(true),
-                letter => Err(FlagError::UnknownShorthand(letter, letters.to_owned())),
+                // Without the letters that follow, which may be a password, as in `-psecret`.
+                letter => Err(FlagError::UnknownShorthand(letter, letter.to_string())),
             };
         };
         if let Some(value) = rest.strip_prefix('=').filter(|value| !value.is_empty()) {

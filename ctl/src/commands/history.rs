@@ -61,7 +61,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         let replayer = Replayer::new(&invocation, &invocation.text("from-archive"))?;
         let listed = replayer.list(search.filter.clone()).await?;
         for (first, last) in listed.gaps {
-            eprintln!("Warning: the archive lacks the changes of the revisions {first} to {last}");
+            err_line!("Warning: the archive lacks the changes of the revisions {first} to {last}");
         }
         search.found = listed.revisions;
         search.archived_after = Some(listed.searched_after).filter(|revision| *revision > 1);

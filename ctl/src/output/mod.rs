@@ -14,15 +14,17 @@ mod protobuf;
 mod reply;
 pub mod shadow;
 mod simple;
+mod stdout;
 mod table;
 
 pub use deploy_plan::text as deploy_plan;
 pub use format::Format;
 pub use json_object::{Object, array, string};
-pub use lines::{CLEAR_SCREEN, counted, joined, line, write_out};
+pub use lines::{counted, joined};
 pub use machines::{digest_name, dry_run_text, migrating, own_rules};
 pub use modules::{module_label, policy_name, result_json};
 pub use reply::{FileHash, Health, Reply, SnapshotStatus};
+pub use stdout::{line, name_text, redraw, write_out};
 
 use crate::failure::Failure;
 
@@ -47,7 +49,7 @@ impl Output {
             }
             Format::Fields => fields::render(reply, self.hex)?.into_bytes(),
             Format::Json => json::render(reply, self.hex).into_bytes(),
-            Format::Protobuf => protobuf::render(reply)?,
+            Format::Protobuf => return stdout::write_raw(&protobuf::render(reply)?),
             Format::Table => table::render(reply)?.into_bytes(),
         };
         write_out(&bytes)

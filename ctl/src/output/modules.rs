@@ -1,6 +1,7 @@
 //! Text and JSON output for modules.
 
 use instar_config::logging::one_line;
+use instar_config::logging::shell_word;
 use proto::instar::v1::{
     FailurePolicy, MissedReactions, ModuleComponent, ModulePermission, ModuleSettings,
     ModuleStatus, Modules,
@@ -138,8 +139,10 @@ pub fn text(modules: &Modules) -> String {
             lines.push(format!("  failed {failures} times in a row: {reason}"));
         }
         if let Some(missed) = &module.missed_reactions {
-            lines
-                .push(format!("  {missed}; clear this with `instarctl module acknowledge {name}`"));
+            lines.push(format!(
+                "  {missed}; clear this with `instarctl module acknowledge {}`",
+                shell_word(name)
+            ));
         }
         if module.activating {
             lines.push("  activation hook: running".to_owned());

@@ -7,6 +7,7 @@ use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use proto::{etcdserverpb as pb, prefix_end};
 
+use super::stdout::{name, name_text};
 use super::{Reply, digest_name, table};
 
 const ROOT_ROLE: &str = "root";
@@ -36,12 +37,14 @@ pub fn render(reply: &Reply, style: Style) -> Vec<u8> {
                 ),
             ),
             error => {
-                eprintln!("{} is unhealthy: failed to commit proposal: {error}", health.endpoint)
+                err_line!("{} is unhealthy: failed to commit proposal: {error}", health.endpoint)
             }
         }),
         Reply::RoleGet { role, response } => role_get(role, response, &mut text),
         other => match table::rows(other) {
-            Some((_, rows)) => rows.iter().for_each(|row| push(&mut text, row.join(", "))),
+            Some((_, rows)) => {
+                rows.iter().for_each(|row| push(&mut text, name_text(&row.join(", "))))
+            }
             None => push(&mut text, sentence(other)),
         },
     }
@@ -62,7 +65,7 @@ fn pair(pair: &KeyValue, style: Style, text: &mut Vec<u8>) {
         }
     };
     if !style.value_only {
-        write(&pair.key);
+        write(&if style.hex { pair.key[..].into() } else { name(&pair.key) });
     }
     write(&pair.value);
 }
@@ -112,7 +115,7 @@ pub fn event_type(number: i32) -> &'static str {
 }
 
 fn role_get(role: &str, response: &pb::AuthRoleGetResponse, text: &mut Vec<u8>) {
-    push(text, format!("Role {role}"));
+    push(text, name_text(&format!("Role {role}")));
     if role == ROOT_ROLE && response.perm.is_empty() {
         for title in ["KV Read:", "KV Write:"] {
             push(text, title);
@@ -125,7 +128,7 @@ fn role_get(role: &str, response: &pb::AuthRoleGetResponse, text: &mut Vec<u8>) 
         let allows = |permission: &&Permission| {
             [kind, Type::Readwrite].iter().any(|kind| permission.perm_type == *kind as i32)
         };
-        response.perm.iter().filter(allows).for_each(|one| push(text, permission(one)));
+        response.perm.iter().filter(allows).for_each(|one| push(text, name(&permission(one))));
     }
 }
 
@@ -146,7 +149,7 @@ fn permission(permission: &Permission) -> Vec<u8> {
 /// Formats the responses that are printed as a short message.
 fn sentence(reply: &Reply) -> String {
     match reply {
-        Reply::Done { text, .. } | Reply::MembersChanged { text, .. } => text.clone(),
+        Reply::Done { text, .. } | Reply::MembersChanged { text, .. } => name_text(text),
         Reply::Grant(response) => {
             format!("lease {:016x} granted with TTL({}s)", response.id, response.ttl)
         }
@@ -182,7 +185,7 @@ fn sentence(reply: &Reply) -> String {
         }
         Reply::UserGet { user, response } => {
             let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
-            format!("User: {user}\nRoles:{roles}")
+            format!("User: {}\nRoles:{}", name_text(user), name_text(&roles))
         }
         _ => String::new(),
     }
@@ -198,7 +201,7 @@ fn time_to_live(response: &pb::LeaseTimeToLiveResponse, keys: bool) -> String {
     );
     if keys {
         let keys: Vec<_> = response.keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
-        text += &format!(", attached keys([{}])", keys.join(" "));
+        text += &format!(", attached keys([{}])", name_text(&keys.join(" ")));
     }
     text
 }

@@ -4,6 +4,7 @@ use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, TableComponent
 use proto::{AlarmKind, etcdserverpb as pb};
 use unicode_width::UnicodeWidthStr;
 
+use super::stdout::name_text;
 use super::{Format, Health, Reply};
 use crate::failure::Failure;
 use crate::go;
@@ -81,9 +82,9 @@ fn member(member: &pb::Member) -> Vec<String> {
     vec![
         format!("{:x}", member.id),
         if member.name.is_empty() { "unstarted" } else { "started" }.into(),
-        member.name.clone(),
-        member.peer_ur_ls.join(","),
-        member.client_ur_ls.join(","),
+        name_text(&member.name),
+        name_text(&member.peer_ur_ls.join(",")),
+        name_text(&member.client_ur_ls.join(",")),
         member.is_learner.to_string(),
     ]
 }

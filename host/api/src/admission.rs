@@ -98,14 +98,10 @@ pub(crate) async fn admit_peer_query<C: IdentityBackend>(
 
 /// Applies the limits of the caller's tenant to a watcher that the caller has the permission for.
 pub(crate) fn admit_watcher(
-    caller: Caller<'_>,
     principal: &Principal,
     request: &mut WatchRequest,
 ) -> Result<(), RequestError> {
-    let Some(tenant) = principal.kind.tenant() else {
-        caller.connection.note_uncounted_watcher(&principal.kind);
-        return Ok(());
-    };
+    let Some(tenant) = principal.kind.tenant() else { return Ok(()) };
     let permit = tenant.watch(request.key.len() + request.range_end.len());
     request.guard = Some(Arc::new(permit.ok_or(RequestError::TooManyRequests)?));
     request.first_revision = tenant.first_revision;
@@ -225,7 +221,7 @@ async fn require_known<C: IdentityBackend>(
     service.backend.read_index().await?;
     let kind = identity::require_authenticated(service, caller).await?.kind;
     if matches!(kind, UserKind::Unknown) && service.backend.is_authentication_on()? {
-        return Err(Status::new(Code::PermissionDenied, "etcdserver: permission denied"));
+        return Err(Status::permission_denied());
     }
     Ok(kind)
 }

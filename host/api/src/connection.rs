@@ -131,7 +131,7 @@ async fn serve_socket<C: Backend>(
         Arc::new(Client {
             _open: open,
             service: service.clone(),
-            protocols: port.protocols,
+            port,
             has_console: port.has_console(service.settings.http.console.mode),
             is_secure,
             certificate_name: certificate_name.clone(),
@@ -263,7 +263,7 @@ async fn serve_http1<C: Backend>(
     let socket = client.connection.clone();
     // A client that only closes its sending side looks like one that has gone. The call of such a
     // client must be cancelled, because it may be a watch or wait for a lock.
-    let has_only_short_calls = client.protocols == Protocols::MetricsOnly;
+    let has_only_short_calls = client.port.protocols == Protocols::MetricsOnly;
     let handler = hyper::service::service_fn(move |request: Request<Incoming>| {
         endpoints::serve(client.clone(), request.map(RequestBody::Http1))
     });
@@ -318,7 +318,7 @@ impl<C> Http2Client<C> {
         let io = CoalescingWriter::new(Draining::new(io, shutdown.clone(), calls.clone()));
         // Where TLS carries both protocols, etcd uses Go's HTTP server, which does not limit pings.
         let limits_pings =
-            self.http_client.as_ref().is_none_or(|it| it.protocols == Protocols::GrpcOnly);
+            self.http_client.as_ref().is_none_or(|it| it.port.protocols == Protocols::GrpcOnly);
         let pings = Pings::new(settings.grpc.keepalive_min_time, calls.clone());
         Inspected::new(io, self.socket.address, limits_pings.then_some(pings))
     }

@@ -13,6 +13,7 @@ use proto::instar::peer::LoadResponse;
 use proto::instar::v1::TopRequest;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
+use super::access::Access;
 use super::auth::tokens::Tokens;
 use super::backend::MemberBackend;
 use super::clients::Clients;
@@ -67,6 +68,7 @@ pub(crate) struct Service<C> {
     pub(crate) spans: Option<Spans>,
     /// Shared by the whole server.
     pub(crate) tokens: Arc<Tokens>,
+    pub(crate) access: Arc<Access>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) live_queries: Arc<SharedQueries>,
     pub(crate) console: Arc<Console>,

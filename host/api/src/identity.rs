@@ -23,8 +23,8 @@ use instar_runtime::QueryError;
 use prost::Message;
 use proto::instar::kv;
 use proto::instar::kv::auth_check::Right;
-use proto::instar::kv::request::Kind;
 
+use super::access::{CallAccess, Credential, Token};
 use super::auth::tokens::Cluster;
 use super::backend::{IdentityBackend, ProcedureBackend, RequestError};
 use super::clients::{Address, ClientConnection};
@@ -54,6 +54,10 @@ pub(crate) struct Caller<'a> {
     pub(crate) account: &'a Account,
     /// That of the HTTP/2 connection on which the response is sent, if there is one.
     pub(crate) backlog: Option<&'a SendBacklog>,
+    /// Set if the call must end when its access is withdrawn.
+    pub(crate) access: Option<&'a Arc<CallAccess>>,
+    /// Whether the call may change the cluster's state.
+    pub(crate) may_write: bool,
 }
 
 impl<'a> Caller<'a> {
@@ -64,7 +68,7 @@ impl<'a> Caller<'a> {
     ) -> Self {
         let is_from_gateway = head.headers.contains_key(FROM_GATEWAY);
         let certificate_name = if is_from_gateway { None } else { head.extensions.get() };
-        Caller { headers: &head.headers, certificate_name, connection, account, backlog: None }
+        Caller { certificate_name, ..Caller::of_http1(&head.headers, connection, account) }
     }
 
     /// An HTTP/1.1 client, which can authenticate only with a token.
@@ -73,7 +77,16 @@ impl<'a> Caller<'a> {
         connection: &'a Arc<ClientConnection>,
         account: &'a Account,
     ) -> Self {
-        Caller { headers, certificate_name: None, connection, account, backlog: None }
+        let (certificate_name, backlog, access, may_write) = Default::default();
+        Caller { headers, certificate_name, connection, account, backlog, access, may_write }
+    }
+
+    pub(crate) fn writing(self, may_write: bool) -> Self {
+        Caller { may_write, ..self }
+    }
+
+    pub(crate) fn with_access(self, access: Option<&'a Arc<CallAccess>>) -> Self {
+        Caller { access, ..self }
     }
 
     pub(crate) fn on(self, backlog: &'a SendBacklog) -> Self {
@@ -131,6 +144,8 @@ pub(crate) struct Principal {
     user: Option<(Arc<str>, u64)>,
     /// The auth revision of the state that identified the user. A JWT names its own.
     state_revision: u64,
+    /// The token that has identified the user.
+    token: Option<Arc<Token>>,
     /// The user's tenant, or which other limits apply.
     pub(crate) kind: UserKind,
 }
@@ -148,6 +163,7 @@ impl Principal {
             encoded: principal.encode_to_vec().into(),
             user,
             state_revision: record.auth_revision,
+            token: None,
             kind: UserKind::Unknown,
         }
     }
@@ -159,6 +175,10 @@ impl Principal {
     /// The user's name and auth revision, if the client is authenticated.
     pub(crate) fn user(&self) -> Option<(&Arc<str>, u64)> {
         self.user.as_ref().map(|(name, auth_revision)| (name, *auth_revision))
+    }
+
+    pub(crate) fn token(&self) -> Option<&Token> {
+        self.token.as_deref()
     }
 
     /// The user, if the client is authenticated.
@@ -267,8 +287,8 @@ async fn principal_by<C: IdentityBackend>(
 ) -> Result<Principal, Status> {
     let principal = match (caller.token(), caller.certificate_name) {
         // Boxed, to keep the future small for calls without a token.
-        (Some(token), _) => Box::pin(by_token(service, by, token)).await?,
-        (None, Some(CertificateName(name))) => by_certificate(service, by, name)?,
+        (Some(token), _) => Box::pin(by_token(service, by, caller, token)).await?,
+        (None, Some(CertificateName(name))) => by_name(service, by, name)?,
         (None, None) => return Ok(Principal::default()),
     };
     caller.account.notes().user = principal.name();
@@ -286,9 +306,7 @@ pub(crate) fn note_user<C: IdentityBackend>(service: &Service<C>, caller: Caller
 fn local_user<C: IdentityBackend>(service: &Service<C>, caller: Caller<'_>) -> Option<Arc<str>> {
     let principal = match (caller.token(), caller.certificate_name) {
         (Some(token), _) => verify_token(service, Authority::Active, token).ok().flatten(),
-        (None, Some(CertificateName(name))) => {
-            by_certificate(service, Authority::Active, name).ok()
-        }
+        (None, Some(CertificateName(name))) => by_name(service, Authority::Active, name).ok(),
         (None, None) => None,
     };
     principal?.name()
@@ -302,9 +320,23 @@ pub(crate) fn client_id<C: IdentityBackend>(service: &Service<C>, caller: Caller
 async fn by_token<C: IdentityBackend>(
     service: &Service<C>,
     by: Authority<'_>,
+    caller: Caller<'_>,
     token: &HeaderValue,
 ) -> Result<Principal, Status> {
+    // Even a call that no longer needs its token renews it, for the client's other calls.
     let mut principal = verify_token(service, by, token)?;
+    if principal.as_ref().is_none_or(|it| it.token().is_some_and(|token| !token.is_current))
+        && let Some(access) = caller.access
+        && let Some(name) = access.kept_user()
+    {
+        access.check(&*service.backend)?;
+        return by_name(service, by, name);
+    }
+    // A sign-out changes no auth revision, so the state machine would not notice that this member lags.
+    if caller.may_write && principal.iter().filter_map(Principal::token).any(|it| it.may_sign_out) {
+        service.backend.read_index().await?;
+        principal = verify_token(service, by, token)?;
+    }
     // As in etcd, a token is valid on all members once issued. This member may not have applied its
     // user yet, so catch up and retry.
     if principal.is_none() && service.backend.read_index().await.is_ok() {
@@ -313,7 +345,7 @@ async fn by_token<C: IdentityBackend>(
     principal.ok_or_else(|| {
         // Debug level: expired tokens are routine, and any client could flood the log.
         logging::debug!("invalid auth token");
-        Status::new(Code::Unauthenticated, "etcdserver: invalid auth token")
+        Status::invalid_token()
     })
 }
 
@@ -325,16 +357,27 @@ fn verify_token<C: IdentityBackend>(
 ) -> Result<Option<Principal>, Status> {
     let token = token.to_str().unwrap_or_default();
     let claim = service.tokens.read(token.strip_prefix("Bearer ").unwrap_or(token));
-    let user = user_by(service, by, claim.as_ref().map_or("", |claim| claim.user()))?;
+    let user = user_by(service, by, claim.as_ref().map_or("", |claim| &claim.user))?;
     if !user.enabled {
         return Ok(Some(Principal::default()));
     }
-    let cluster = cluster(service)?;
-    let identity = claim.and_then(|claim| service.tokens.identify(claim, &user, cluster));
-    Ok(identity.map(|identity| Principal::of_user(identity, &user)))
+    let Some(claim) = claim else { return Ok(None) };
+    if service.backend.ended_tokens(&claim.user)?.iter().any(|ended| ended.id == claim.id[..]) {
+        return Ok(None);
+    }
+    Ok(service.tokens.identify(&claim, &user, cluster(service)?).map(|identity| {
+        let token = Token {
+            id: claim.id,
+            lifetime: claim.lifetime,
+            may_sign_out: claim.may_sign_out,
+            password_hash: user.password_hash.clone(),
+            is_current: identity.auth_revision >= user.auth_revision,
+        };
+        Principal { token: Some(Arc::new(token)), ..Principal::of_user(identity, &user) }
+    }))
 }
 
-fn by_certificate<C: IdentityBackend>(
+fn by_name<C: IdentityBackend>(
     service: &Service<C>,
     by: Authority<'_>,
     name: &str,
@@ -384,14 +427,48 @@ fn user_by<C: IdentityBackend>(
 /// The cluster's signing key and clock, for issuing and verifying tokens.
 pub(crate) fn cluster<C: IdentityBackend>(service: &Service<C>) -> Result<Cluster, RequestError> {
     let key = if service.tokens.need_key() { service.backend.token_key()? } else { None };
-    Ok(Cluster { key, time_ms: service.backend.time_ms() })
+    Ok(Cluster { key, clock: service.backend.clock(), term: service.backend.raft_term() })
 }
 
-/// Returns the caller if it has a permission. For calls that the host serves itself.
+/// Returns the caller if it has a permission. For calls that the host serves itself. A call that goes on
+/// afterwards ends when it loses the permission, unless it has required another one since.
 pub(crate) async fn require<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     right: Right,
+) -> Result<Principal, Status> {
+    let principal = permitted(service, caller, &right).await?;
+    // Each renewal is checked.
+    hold(
+        service,
+        caller,
+        &principal,
+        Some(right).filter(|it| !matches!(it, Right::RenewLease(_))),
+    )?;
+    Ok(principal)
+}
+
+/// Like [`require`], for one of many watchers on a stream. The stream keeps only the credential.
+pub(crate) async fn require_for_watcher<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    right: &Right,
+) -> Result<Principal, Status> {
+    let principal = permitted(service, caller, right).await?;
+    hold(service, caller, &principal, None)?;
+    // The stream may have noticed a withdrawal since the check, before it had this watcher.
+    match caller.access {
+        Some(access) if !access.permits(&*service.backend, right)? => {
+            Err(Status::permission_denied())
+        }
+        _ => Ok(principal),
+    }
+}
+
+async fn permitted<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    right: &Right,
 ) -> Result<Principal, Status> {
     if !service.backend.is_authentication_on()? {
         return Ok(Principal::default());
@@ -404,15 +481,29 @@ pub(crate) async fn require<C: IdentityBackend>(
     Box::pin(until_current(service, caller, attempt)).await
 }
 
+fn hold<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    principal: &Principal,
+    right: Option<Right>,
+) -> Result<(), Status> {
+    let Some(access) = caller.access else { return Ok(()) };
+    let credential = || {
+        // While authentication is off, a certificate names the user that it will identify later.
+        let certified = caller.certificate_name.filter(|_| caller.token().is_none());
+        let user = principal.name().or_else(|| certified.map(|name| name.0.clone()));
+        Credential { user: user.unwrap_or_default(), token: principal.token.clone() }
+    };
+    Ok(access.hold(&*service.backend, credential, right)?)
+}
+
 fn check<C: IdentityBackend>(
     service: &Service<C>,
     by: Authority<'_>,
     principal: &Principal,
     right: Right,
 ) -> Result<(), RequestError> {
-    let check = kv::AuthCheck { right: Some(right) };
-    let query = kv::Request { kind: Some(Kind::AuthCheck(check)) }.encode_to_vec();
-    by.query_local(service, &principal.attach(query.into())).map(drop)
+    users::check(|query| by.query_local(service, query), principal.identity(), right)
 }
 
 /// Rejects a caller that an inactive state machine would not allow to administer the cluster.

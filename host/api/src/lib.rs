@@ -14,6 +14,7 @@
 //!   header to the responses.
 //! - Any client input leads to an error or back-pressure, never to a panic or unbounded memory use.
 
+mod access;
 mod accounting;
 mod admin;
 mod admission;

@@ -79,6 +79,9 @@ pub const UNREAD_RESPONSES_BYTES: usize = 4 << 20;
 pub const STREAM_QUEUE_BYTES: usize = 64 << 10;
 /// Event bytes that a stream sends directly before it checks the client's window again.
 pub const DIRECT_SEND_BYTES: usize = 8 << 10;
+/// How long a token's sign-out is remembered after the token would have expired. A member that is cut off
+/// from the others goes on renewing the token.
+pub const SIGN_OUT_MARGIN: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Tokens whose last use a member tracks, at about 100 bytes each. Above this, some tokens expire
 /// relative to when they were issued.
 pub const TOKENS_IN_USE: usize = 100_000;

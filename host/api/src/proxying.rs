@@ -2,7 +2,7 @@
 //! etcd, so that the same TLS settings and checks apply.
 
 pub use crate::connection::secure;
-pub use crate::http::cors::{check_host, check_origin};
+pub use crate::http::cors::check_etcd_route;
 pub use crate::http::gateway::unavailable as gateway_unavailable;
 pub use crate::http::response::{HttpResponse, JSON, TEXT, error, reply};
 pub use crate::http::routes::is_grpc;

@@ -1,5 +1,5 @@
 //! Reads users, roles and tenants from this member's state machine, with internal requests that
-//! bypass permission checks.
+//! bypass permission checks, and asks the state machine for a user's rights.
 
 use bytes::Bytes;
 use instar_apply::internal_request;
@@ -8,6 +8,7 @@ use prost::Message;
 use proto::authpb::Permission;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest};
 use proto::instar::kv;
+use proto::instar::kv::auth_check::Right;
 use proto::instar::kv::request::Kind;
 use proto::instar::v1::{ListTenantsRequest, ListTenantsResponse, Tenant};
 
@@ -38,6 +39,21 @@ pub(crate) fn record(
     // The state machine may predate authentication.
     let record = decoded(query(&internal_request(request)), Code::Unimplemented)?;
     Ok(record.unwrap_or_else(|| kv::AuthUser { auth_revision: 1, ..kv::AuthUser::default() }))
+}
+
+pub(crate) fn auth_revision(backend: &impl IdentityBackend) -> Result<u64, RequestError> {
+    Ok(record(|query| backend.query_local(query), "", false)?.auth_revision)
+}
+
+/// Asks whether a user, or a caller without one, has a right.
+pub(crate) fn check(
+    query: impl FnOnce(&[u8]) -> Result<Bytes, RequestError>,
+    identity: Option<kv::Identity>,
+    right: Right,
+) -> Result<(), RequestError> {
+    let kind = Some(Kind::AuthCheck(kv::AuthCheck { right: Some(right) }));
+    let asker = kv::Asker { identity, by_host: false };
+    query(&[kv::Request { kind }.encode_to_vec(), asker.encode_to_vec()].concat()).map(drop)
 }
 
 pub(crate) fn kind(

@@ -16,7 +16,7 @@ use instar_net::tls::Acceptor;
 use tokio::sync::watch;
 
 use super::connection::secure;
-use super::http::cors::check_host;
+use super::http::cors::check_etcd_route;
 use super::http::gateway;
 use super::http::response::{HttpResponse, TEXT, error, reply};
 use super::http::routes::Route;
@@ -52,12 +52,12 @@ impl Waiting {
         let Some(stream) = secure(self.acceptor.as_ref(), stream, port.transport).await else {
             return;
         };
-        let checks_host = !stream.is_secured() && port.protocols != Protocols::MetricsOnly;
+        let is_secure = stream.is_secured();
         let service = hyper::service::service_fn(|request: Request<Incoming>| {
-            let rejection =
-                if checks_host { check_host(&self.http, request.headers()) } else { None };
+            let (head, _) = request.into_parts();
+            let rejection = check_etcd_route(&self.http, port, is_secure, &head);
             let response =
-                rejection.unwrap_or_else(|| self.respond(request.uri().path(), port.protocols));
+                rejection.unwrap_or_else(|| self.respond(head.uri.path(), port.protocols));
             std::future::ready(Ok::<_, Infallible>(response))
         });
         let mut builder = http1::Builder::new();

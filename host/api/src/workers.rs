@@ -23,6 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::access::Access;
 use super::auth::tokens::{TokenError, Tokens};
 use super::backend::Backend;
 use super::clients::Clients;
@@ -110,7 +111,7 @@ pub(crate) fn serve_with<C: Backend>(
     let tokens = Arc::new(Tokens::new(&settings.auth)?);
     let connections = ConnectionLimit::of_process().limit;
     let clients = Arc::new(Clients::new(connections, settings.grpc.names_tenants));
-    let live_queries = Arc::new(SharedQueries::default());
+    let (access, live_queries) = (Arc::<Access>::default(), Arc::<SharedQueries>::default());
     let console = start_console(&listeners, &settings);
     let export = settings.grpc.tracing.as_ref().map(Export::start).transpose()?;
     let (to_threads, load_requests): (_, Vec<_>) =
@@ -138,6 +139,7 @@ pub(crate) fn serve_with<C: Backend>(
             load: load.clone(),
             spans: server.export.as_ref().map(Export::spans),
             tokens: tokens.clone(),
+            access: access.clone(),
             clients: clients.clone(),
             live_queries: live_queries.clone(),
             console: console.clone(),
@@ -301,11 +303,7 @@ async fn serve_connections<C: Backend>(
     tokio::spawn(panics::lasting(service.backend.clone().run()));
     tokio::spawn(panics::lasting(cluster_status::serve_peers(service.clone())));
     if service.thread == 0 {
-        let own = service.clone();
-        tokio::spawn(panics::lasting(async move {
-            // An idle live query must also notice that its user's permissions have changed.
-            own.clients.supervise(&*own.backend, || own.backend.waiters().wake_all()).await;
-        }));
+        tokio::spawn(panics::lasting(end_withdrawn_access(service.clone())));
     }
     tokio::spawn(memory::release_regularly());
     // Every connection holds a sender, so the channel closes when the last one ends.
@@ -330,6 +328,24 @@ async fn serve_connections<C: Backend>(
     if let Ok(grace) = grace.wait_for(Option::is_some).await.map(|grace| *grace) {
         let all_ended = connections_ended.recv();
         let _ = tokio::time::timeout(grace.unwrap_or_default(), all_ended).await;
+    }
+}
+
+/// Ends the calls and connections that must end although they are idle. Runs until the server stops.
+async fn end_withdrawn_access<C: Backend>(service: Arc<Service<C>>) {
+    let (backend, mut checked) = (&*service.backend, None);
+    loop {
+        let before = checked;
+        let of_calls = service.access.check_users(backend).await;
+        if let Err(error) = of_calls.and(service.clients.check_all(backend, &mut checked).await) {
+            // The member is out of service, which is reported elsewhere.
+            instar_config::logging::debug!(%error, "cannot check the users of calls and connections");
+        }
+        if checked != before {
+            // A live query also depends on the roles that its module allows.
+            backend.waiters().wake_all();
+        }
+        sleep(limits::CONNECTION_CHECK_INTERVAL).await;
     }
 }
 

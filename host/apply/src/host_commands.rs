@@ -16,7 +16,7 @@ use proto::instar::log::host_command::Kind;
 use super::command::{CommandContext, Failed, unknown_command};
 use super::machine::{commands as machine_commands, environment, schema, upgrade};
 use super::module::{commands as module_commands, missed, removal};
-use super::{auth_state, component_gc, uploads};
+use super::{auth_state, component_gc, sign_outs, uploads};
 
 /// Executes a host command. A rejected command writes nothing.
 pub fn execute(
@@ -57,6 +57,7 @@ fn try_execute(
         Kind::RemoveModuleStep(step) => removal::execute_step(&step, overlay),
         Kind::RemoveComponentStep(step) => component_gc::execute_step(&step, overlay),
         Kind::PutTokenKey(key) => auth_state::put_token_key(&key, overlay),
+        Kind::SignOut(sign_out) => sign_outs::execute(sign_out, overlay),
         // The history is no row: the `Applier` records it with the membership.
         Kind::BeginHistory(_) => Ok(()),
         // These run guest code, so `dispatch` executes them.

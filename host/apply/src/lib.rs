@@ -37,6 +37,7 @@ mod observer;
 mod operation_metrics;
 mod replay;
 pub mod revision_times;
+mod sign_outs;
 pub mod stall;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -87,4 +88,5 @@ pub use module::waiters::{Subscription, SubscriptionState, Waiters};
 pub use observer::Observer;
 pub use operation_metrics::count_query;
 pub use replay::Replay;
+pub use sign_outs::{ended_tokens, sign_out_count};
 pub use thread::ApplyThread;

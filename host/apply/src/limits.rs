@@ -96,3 +96,6 @@ pub const MODULE_LISTED_ROWS_DEFAULT: usize = 100;
 pub const MODULE_LISTED_ROWS: usize = 1_000;
 /// A page also ends with the row that takes it over this size.
 pub const MODULE_LISTED_BYTES: usize = 1 << 20;
+
+/// The ended tokens of one user that have not expired. Each of the user's requests reads them all.
+pub const ENDED_TOKENS: usize = 1_000;

@@ -61,12 +61,19 @@ fn versions(members: &[pb::UpgradeMember]) -> Vec<Finding> {
     members.iter().filter(|member| !member.version.is_empty()).map(runs).collect()
 }
 
-/// Flags that do no harm now, but would at a member's next start.
+/// Flags that would do harm at a later start of a member.
 fn start_flags(members: &[pb::UpgradeMember]) -> Vec<Finding> {
     let mut found = Vec::new();
     for member in members {
         let Some(flags) = &member.start_flags else { continue };
         let name = member_label(member);
+        found.extend(flags.unsafe_settings.iter().map(|problem| {
+            Finding::Problem(
+                format!("member {name} has an unsafe setting: {}", one_line(problem)),
+                "correct the setting and restart the member: it runs only because it has data, and \
+                 will not start if it loses its disk",
+            )
+        }));
         if flags.forces_new_cluster {
             found.push(Finding::Problem(
                 format!("member {name} still runs with --force-new-cluster"),
@@ -161,6 +168,7 @@ fn outdated(component: &pb::OutdatedComponent) -> Finding {
 fn install_command(
     pb::OutdatedComponent { name, standard_name, .. }: &pb::OutdatedComponent,
 ) -> String {
+    let name = instar_config::logging::shell_word(name);
     match standard_name.as_str() {
         "" => format!("instarctl module install STANDARD_MODULE --as {name}"),
         standard if standard == name => format!("instarctl module install {name}"),

@@ -53,7 +53,8 @@ impl SampledUsage {
             ),
             published: to.gauges(
                 "instar_module_gauge",
-                "A value that the module publishes, such as the length of one queue.",
+                "A value that the module publishes, such as the length of a queue. Without \
+                 --metrics-item-names, it is the largest value among the items.",
                 &["module", "name", "item"],
             ),
             unpublished: to.gauges(

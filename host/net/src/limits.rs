@@ -30,3 +30,6 @@ pub const TCP_UNANSWERED_WINDOW_PROBES: u8 = 4;
 pub const TCP_UNACKNOWLEDGED: Duration = Duration::from_secs(30);
 /// The host names of a peer's certificate that are looked up at once.
 pub const CONCURRENT_LOOKUPS: usize = 8;
+
+/// How often a listener checks whether its revocation list has changed.
+pub const REVOCATION_LIST_INTERVAL: Duration = Duration::from_secs(1);

@@ -89,6 +89,10 @@ impl PeerHandler for NodePeerHandler {
         })
     }
 
+    fn is_authentication_on(&self) -> Result<bool, HandlerError> {
+        Ok(instar_apply::is_authentication_enabled(&self.views.latest())?)
+    }
+
     fn join_requirements(&self) -> Result<pb::MembersResponse, HandlerError> {
         let view = self.views.latest();
         let slots = slots(&*view)?;

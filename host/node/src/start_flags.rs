@@ -10,6 +10,7 @@ pub struct StartFlags {
     pub auto_compaction: Option<AutoCompaction>,
     /// `--initial-cluster`, if the member runs with `--auto-join`. Otherwise it is never read again.
     pub listed_members: Option<Vec<InitialMember>>,
+    pub unsafe_settings: Vec<String>,
 }
 
 impl StartFlags {
@@ -25,6 +26,7 @@ impl StartFlags {
             forces_new_cluster: self.forces_new_cluster,
             has_auto_compaction: self.auto_compaction.is_some(),
             retention: Some(self.retention()),
+            unsafe_settings: self.unsafe_settings.clone(),
             unlisted_voters: voters.filter(|it| !is_listed(it)).map(|it| it.name.clone()).collect(),
         }
     }

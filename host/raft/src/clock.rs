@@ -6,8 +6,12 @@
 //!
 //! A member that restarts knows only the time of the last entry, which is long ago in an idle cluster.
 //! Heartbeats and their responses therefore carry the time too, so that all members agree on it.
+//!
+//! If all members restart, the clock goes back to the last entry, and misses the time without members. The
+//! clock therefore knows the first term since which some member has kept it running. A restart of all
+//! members always begins a new term, so a time from an earlier term says nothing about an age.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Instant, SystemTime};
 
 /// Subtracted from a peer's time. Each clock rounds to whole milliseconds, so two members would otherwise
@@ -27,11 +31,21 @@ pub struct ReplicatedClock {
     started: Instant,
     /// Replicated time minus elapsed time, in milliseconds.
     offset_ms: AtomicI64,
+    /// `u64::MAX` until this process has led, or heard from a peer.
+    since_term: AtomicU64,
+}
+
+/// One reading of the clock.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ClockReading {
+    pub time_ms: u64,
+    /// The clock has run without interruption since before any member served in this term.
+    pub since_term: u64,
 }
 
 impl Default for ReplicatedClock {
     fn default() -> Self {
-        Self { started: Instant::now(), offset_ms: AtomicI64::new(0) }
+        Self { started: Instant::now(), offset_ms: 0.into(), since_term: u64::MAX.into() }
     }
 }
 
@@ -45,11 +59,25 @@ impl ReplicatedClock {
         self.offset_ms.fetch_max(time_ms as i64 - self.elapsed_ms(), Ordering::AcqRel);
     }
 
-    /// Advances the clock to the time in a peer's heartbeat or response.
-    pub fn observe_peer(&self, time_ms: u64) {
+    pub fn read(&self) -> ClockReading {
+        // In this order, because the time is advanced before it is declared uninterrupted.
+        let since_term = self.since_term.load(Ordering::Acquire);
+        ClockReading { time_ms: self.now_ms(), since_term }
+    }
+
+    /// Advances the clock to the reading in a peer's message. A term of 0 is one that the peer has not sent.
+    pub fn observe_peer(&self, time_ms: u64, since_term: u64) {
         if time_ms <= PEER_TIME_MAX_MS {
             self.observe(time_ms.saturating_sub(ROUNDING_MS));
+            if since_term != 0 {
+                self.observe_term(since_term);
+            }
         }
+    }
+
+    /// Records that this member leads in `term`, or has just observed the time of that term's leader.
+    pub fn observe_term(&self, term: u64) {
+        self.since_term.fetch_min(term, Ordering::AcqRel);
     }
 
     fn elapsed_ms(&self) -> i64 {
@@ -73,15 +101,28 @@ mod tests {
     }
 
     #[test]
+    fn one_surviving_member_keeps_the_clock_uninterrupted() {
+        let (survivor, restarted) = (ReplicatedClock::default(), ReplicatedClock::default());
+        survivor.observe_term(2);
+        restarted.observe_peer(0, 0);
+        assert_eq!(restarted.read().since_term, u64::MAX);
+        restarted.observe_term(5);
+        assert_eq!(restarted.read().since_term, 5);
+        let reading = survivor.read();
+        restarted.observe_peer(reading.time_ms, reading.since_term);
+        assert_eq!(restarted.read().since_term, 2);
+    }
+
+    #[test]
     fn peers_agree_without_advancing_each_other() {
         let started = Instant::now();
         let (ahead, restarted) = (ReplicatedClock::default(), ReplicatedClock::default());
         ahead.observe(1_000_000);
         for _ in 0..100_000 {
-            restarted.observe_peer(ahead.now_ms());
-            ahead.observe_peer(restarted.now_ms());
+            restarted.observe_peer(ahead.now_ms(), 0);
+            ahead.observe_peer(restarted.now_ms(), 0);
         }
-        restarted.observe_peer(u64::MAX);
+        restarted.observe_peer(u64::MAX, 0);
         let now_ms = restarted.now_ms();
         let latest_ms = 1_000_001 + started.elapsed().as_millis() as u64;
         assert!((1_000_000 - ROUNDING_MS..=latest_ms).contains(&now_ms), "{now_ms}");

@@ -145,6 +145,10 @@ impl Consensus {
         self.status.clock.now_ms()
     }
 
+    pub fn clock(&self) -> crate::clock::ClockReading {
+        self.status.clock.read()
+    }
+
     /// The current leader. `None` if this member has lost contact with it, or cannot follow it.
     pub fn leader_id(&self) -> Option<u64> {
         if self.status.service.serving().cannot_follow().is_some() {

@@ -10,6 +10,7 @@
 use std::fmt;
 
 use instar_config::Environment;
+use instar_config::logging::shell_word;
 use instar_storage::StorageError;
 
 use crate::limits::{QUERY_RESPONSE_BYTES, REJECTION_MESSAGE_BYTES};
@@ -131,6 +132,7 @@ impl Fault {
     /// For a version 2 module that ran out of memory, adds the command that raises the limit.
     pub fn with_memory_advice(mut self, module: &str) -> Self {
         if self.kind == FaultKind::MemoryLimit {
+            let module = shell_word(module);
             self.reason +=
                 &format!("; raise it with `instarctl module configure {module} --memory SIZE`");
         }
@@ -141,6 +143,7 @@ impl Fault {
     /// it. `flag` is the one that sets `fuel`.
     pub fn with_budget_advice(mut self, module: &str, flag: &str, fuel: u64) -> Self {
         if self.kind == FaultKind::OutOfFuel {
+            let module = shell_word(module);
             self.reason = format!(
                 "it used up its limit of {fuel} units of fuel; raise it with `instarctl module \
                  configure {module} {flag} UNITS`"

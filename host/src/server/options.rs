@@ -113,6 +113,7 @@ fn start_flags(config: &Config) -> StartFlags {
     StartFlags {
         forces_new_cluster: config.force_new_cluster,
         auto_compaction: config.auto_compaction,
+        unsafe_settings: config.unsafe_settings().map(str::to_owned).collect(),
         listed_members: config.auto_join.as_ref().map(|_| config.initial_cluster.members.clone()),
     }
 }

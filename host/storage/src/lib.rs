@@ -56,7 +56,7 @@ pub use file::{FileOpener, files, in_memory, unsynced_files};
 pub use log::{Log, LogBatch, LogReader, LogState};
 pub use log_link::has_earlier_log;
 pub use offline::{OfflineError, OfflineState};
-pub use private::{create_private, create_private_directory};
+pub use private::{create_private, create_private_directory, tighten_all};
 pub use restore::builder::{RestoreBuilder, create_data_dir};
 pub use restore::converted::{ConvertedRows, create_converted_dir};
 pub use restore::initial_log::{InitialLog, initial_log};

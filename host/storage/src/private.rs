@@ -9,9 +9,14 @@ pub(super) const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 const GROUP_AND_OTHERS: u32 = 0o077;
 
-/// Like `File::create`, with mode 0600.
+/// Like `File::create`, with mode 0600 even if the file exists.
 pub fn create_private(path: &Path) -> io::Result<File> {
-    File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(path)
+    let file =
+        File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(path)?;
+    if file.metadata()?.is_file() {
+        tighten(path);
+    }
+    Ok(file)
 }
 
 /// Like `fs::create_dir_all`, with mode 0700.
@@ -33,7 +38,7 @@ pub(super) fn tighten(path: &Path) {
 }
 
 /// Applies `tighten` recursively. Symlinks are skipped, because they may point anywhere.
-pub(super) fn tighten_all(directory: &Path) -> io::Result<()> {
+pub fn tighten_all(directory: &Path) -> io::Result<()> {
     tighten(directory);
     let entries = match fs::read_dir(directory) {
         // Such as the `lost+found` of a disk that is mounted for etcd's WAL.

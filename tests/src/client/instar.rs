@@ -31,6 +31,11 @@ impl Client {
         ModuleClient::new(self.service())
     }
 
+    pub async fn sign_out(&self) -> Result<(), Status> {
+        let mut tokens = pb::tokens_client::TokensClient::new(self.service());
+        tokens.sign_out(pb::SignOutRequest {}).await.map(drop)
+    }
+
     pub fn browse(&self) -> BrowseClient<Service> {
         BrowseClient::new(self.service())
     }

@@ -41,7 +41,8 @@ pub async fn start_pair(
 
 /// Starts one member of each, and waits until both report their final versions.
 pub async fn start_both(ctx: &TestContext) -> Result<[Cluster; 2]> {
-    let clusters = start_pair(ctx, 1, &[]).await?;
+    // This is etcd's default.
+    let clusters = start_pair(ctx, 1, &["--cors=*".to_owned()]).await?;
     wait_cluster_version(&clusters).await?;
     Ok(clusters)
 }

@@ -145,8 +145,8 @@ async fn wait_rejected(cluster: &Cluster, token: &str) -> Result<()> {
     Ok(())
 }
 
-/// A token from one member is valid on all members at once, after a leader change, and after a full
-/// restart. It is invalidated by a password change, by deleting the user, and by disabling
+/// A token from one member is valid on all members at once, and after a leader change.
+/// It is invalidated by a restart of all members, by a password change, by deleting the user, and by disabling
 /// authentication.
 pub async fn tokens_are_valid_cluster_wide(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx, "an etcd member loses its tokens on restart");
@@ -165,7 +165,9 @@ pub async fn tokens_are_valid_cluster_wide(ctx: TestContext) -> Result<Verdict> 
     check_permissions_on_all(&cluster, &token).await.context("after a leader change")?;
     cluster.kill_all();
     cluster.start_all().await?;
-    check_permissions_on_all(&cluster, &token).await.context("after a restart")?;
+    wait_rejected(&cluster, &token).await.context("after a restart")?;
+    act_as_root(&mut cluster, 0).await?;
+    let token = sign_in(&cluster, 0, ALICE).await?;
     check_token_invalidation(&cluster, token).await?;
     Ok(Verdict::Passed)
 }

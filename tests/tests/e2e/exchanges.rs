@@ -40,7 +40,7 @@ async fn start_both(
 ) -> Result<[Cluster; 2]> {
     let start = async |program, name| {
         let spec = ClusterSpec::new(program, 1, &ctx.directory.join(name));
-        change(spec.flag("unsafe-no-fsync", true))?.start().await
+        change(spec.flag("unsafe-no-fsync", true).flag("cors", "*"))?.start().await
     };
     Ok(tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?.into())
 }

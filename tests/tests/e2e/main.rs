@@ -1,5 +1,6 @@
 //! End-to-end tests. Each case starts real server processes and checks them from the outside.
 
+mod access;
 mod api_compat;
 mod architectures;
 mod authentication;
@@ -379,6 +380,7 @@ fn main() -> ExitCode {
     let is_set = |variable| std::env::var_os(variable).is_some();
     let all = [
         CASES,
+        access::CASES,
         backups::CASES,
         browse::CASES,
         console::CASES,

@@ -24,7 +24,7 @@ pub const CASES: &[Case] = &tests::cases![
 
 const DIFFERENCES: &str = include_str!("../../../docs/differences.md");
 /// The settings that Instar may refuse. Its message and that page must name them.
-const REFUSED: [&str; 1] = ["ETCD_ARCHIVE_URL"];
+const REFUSED: [&str; 3] = ["ETCD_ARCHIVE_URL", "--client-cert-auth", "--peer-client-cert-auth"];
 /// These would reach outside the test, or lock the host's memory.
 const UNTRIED: [&str; 2] = ["enable-distributed-tracing", "memory-mlock"];
 

@@ -35,7 +35,7 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     renamed.map_err(|error| Failure::error(go::path_error("create", &path, &error)))?;
     let Exported { cluster, point, has_later, others, highest, damaged, .. } = export.exported;
     for other in others {
-        eprintln!("Note: the archive also has {other}");
+        err_line!("Note: the archive also has {other}");
     }
     let bump = bump(point, highest, clock::now_ms());
     if is_json {

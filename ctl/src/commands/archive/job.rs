@@ -46,7 +46,7 @@ pub struct Export {
 pub fn archive_url(url: &str) -> Result<ArchiveUrl, Failure> {
     let url: ArchiveUrl = url.parse().map_err(|error| Failure::arguments(format!("{error}")))?;
     if let Some(doubt) = url.doubt() {
-        eprintln!("Warning: {doubt}");
+        err_line!("Warning: {doubt}");
     }
     Ok(url)
 }
@@ -72,11 +72,11 @@ impl Replayer {
             return Err(unusable(&self.server, "it did not export"));
         };
         for damaged in &exported.damaged {
-            eprintln!("Warning: {damaged}; other objects were used instead");
+            err_line!("Warning: {damaged}; other objects were used instead");
         }
         if exported.is_time_doubtful {
             let revision = exported.point.revision;
-            eprintln!(
+            err_line!(
                 "Warning: the write after revision {revision} has an unreliable timestamp, and is \
                  left out; for an exact point, find its revision with `history --from-archive`, \
                  and pass it in --to-rev"

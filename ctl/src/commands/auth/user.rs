@@ -52,7 +52,7 @@ pub async fn get(mut invocation: Invocation) -> Result<(), Failure> {
     if !detail {
         return output.print(&Reply::UserGet { user, response });
     }
-    write_out(format!("User: {user}\n").as_bytes())?;
+    write_out(format!("User: {}\n", crate::output::name_text(&user)).as_bytes())?;
     for role in response.roles {
         write_out(b"\n")?;
         let request = pb::AuthRoleGetRequest { role: role.clone() };

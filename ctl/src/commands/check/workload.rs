@@ -117,7 +117,7 @@ pub async fn put_all(
 pub fn finish_bar(bar: &ProgressBar) {
     bar.finish();
     if !bar.is_hidden() {
-        eprintln!();
+        err_line!("");
     }
 }
 

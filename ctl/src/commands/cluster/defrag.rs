@@ -31,7 +31,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         match result {
             Ok(_) => line(format!("Finished defragmenting etcd member[{address}]. took {took}"))?,
             Err(why) => {
-                eprintln!("Failed to defragment etcd member[{address}]. took {took}. ({why})");
+                err_line!("Failed to defragment etcd member[{address}]. took {took}. ({why})");
                 failed = true;
             }
         }

@@ -92,7 +92,7 @@ pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
         match queried.await {
             Ok(status) => statuses.push((endpoint, status)),
             Err(failure) => {
-                eprintln!("Failed to get the status of endpoint {endpoint} ({failure})");
+                err_line!("Failed to get the status of endpoint {endpoint} ({failure})");
                 print_last_error(&endpoint, &failure);
                 failed = true;
             }
@@ -115,7 +115,7 @@ pub async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {
         match queried.await {
             Ok(hash) => hashes.push((endpoint, hash)),
             Err(failure) => {
-                eprintln!("Failed to get the hash of endpoint {endpoint} ({failure})");
+                err_line!("Failed to get the hash of endpoint {endpoint} ({failure})");
                 last = Some(failure);
             }
         }
@@ -127,7 +127,7 @@ pub async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {
 /// etcdctl's output has only the timeout, without the reason that the member has given.
 fn print_last_error(endpoint: &str, failure: &Failure) {
     if let Some(error) = &failure.last_error {
-        eprintln!("Hint: the last error from {endpoint} was: {error}");
+        err_line!("Hint: the last error from {endpoint} was: {error}");
     }
 }
 

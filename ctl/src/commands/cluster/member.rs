@@ -1,5 +1,6 @@
 //! `member add`, `remove`, `update`, `list` and `promote`.
 
+use instar_config::logging::shell_word;
 use proto::etcdserverpb as pb;
 use proto::instar::v1::AddReplicaRequest;
 
@@ -55,7 +56,11 @@ fn environment(name: &str, urls: &str, response: &pb::MemberAddResponse) -> Stri
             member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
         })
         .collect();
-    let quote = |text: &str| go::quote(text.as_bytes());
+    // Scripts expect etcdctl's double quotes, but a shell expands some characters inside them.
+    let quote = |text: &str| match go::quote(text.as_bytes()) {
+        quoted if quoted.contains(['$', '`', '!', '\\']) => shell_word(text),
+        quoted => quoted,
+    };
     format!(
         "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",

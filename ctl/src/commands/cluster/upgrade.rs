@@ -20,7 +20,7 @@ pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
     let status = rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {}))?;
     line(render(&status))?;
     if let Some(warning) = warning(&status) {
-        eprintln!("Warning: {warning}");
+        err_line!("Warning: {warning}");
     }
     Ok(())
 }

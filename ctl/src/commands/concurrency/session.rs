@@ -6,7 +6,6 @@
 
 use std::cell::Cell;
 use std::fmt;
-use std::io::Write as _;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -61,7 +60,7 @@ impl fmt::Display for Loss {
 
 /// Unlike `eprintln`, this does not panic if stderr is closed, which would leave a command running.
 pub fn warn(message: &str) {
-    _ = writeln!(std::io::stderr(), "Warning: {message}");
+    err_line!("Warning: {message}");
 }
 
 /// A session's key in the queue.
@@ -286,11 +285,19 @@ fn ordered(name: &str, order: SortOrder) -> pb::RangeRequest {
     }
 }
 
+/// etcdctl's message, with the server's reason if there is one.
+fn cancelled(message: &str, response: pb::WatchResponse) -> Failure {
+    match response.cancel_reason {
+        reason if reason.is_empty() => Failure::error(message),
+        reason => Failure::relayed(reason).map(|reason| format!("{message}: {reason}")),
+    }
+}
+
 async fn wait_until_deleted(client: &Client, key: Bytes, from: i64) -> Result<(), Failure> {
     let mut stream = WatchStream::open(client, key_request(key, from)).await?;
     while let Some(response) = stream.next(client).await? {
         if response.canceled {
-            return Err(Failure::error("lost watcher waiting for delete"));
+            return Err(cancelled("lost watcher waiting for delete", response));
         }
         let is_delete = |event: &proto::mvccpb::Event| event.r#type == EventType::Delete as i32;
         if response.events.iter().any(is_delete) {
@@ -319,7 +326,7 @@ pub async fn observe(
         let mut stream = WatchStream::open(client, key_request(key, now + 1)).await?;
         'leads: while let Some(response) = stream.next(client).await? {
             if response.canceled {
-                return Err(Failure::error("elect: observer lost"));
+                return Err(cancelled("elect: observer lost", response));
             }
             for event in response.events {
                 if event.r#type == EventType::Delete as i32 {
@@ -345,6 +352,9 @@ async fn first_candidate(
     let request = pb::WatchCreateRequest { range_end, ..key_request(key, from) };
     let mut stream = WatchStream::open(client, request).await?;
     while let Some(response) = stream.next(client).await? {
+        if response.canceled {
+            return Err(cancelled("elect: observer lost", response));
+        }
         let put = response.events.into_iter().find(|event| event.r#type == EventType::Put as i32);
         if let Some(pair) = put.and_then(|event| event.kv) {
             return Ok((response.header, pair));

@@ -40,7 +40,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let mut interrupts = Interrupts::install()?;
     let proxy = Arc::new(Proxy::new(settings));
     line(format!("http://{}{}/ui/", listener.local_addr()?, proxy.prefix()))?;
-    eprintln!("Open this address in a browser, and keep it secret. Ctrl-C ends the console.");
+    err_line!("Open this address in a browser, and keep it secret. Ctrl-C ends the console.");
     let mut connections = JoinSet::new();
     let mut fail_over = pin!(proxy.fail_over());
     loop {

@@ -71,7 +71,7 @@ impl Proxy {
                 if self.responds(next).await && !self.responds(current).await {
                     self.current.send_replace(next);
                     let endpoints = &self.settings.endpoints;
-                    eprintln!("{} does not respond; using {}", endpoints[current], endpoints[next]);
+                    err_line!("{} does not respond; using {}", endpoints[current], endpoints[next]);
                     break;
                 }
             }

@@ -44,26 +44,23 @@ impl Destination {
     }
 
     fn open_path(path: &Path) -> io::Result<Self> {
-        let earlier = match fs::metadata(path) {
-            Ok(metadata) if metadata.is_file() => Some(metadata),
+        let exists = match fs::metadata(path) {
+            Ok(metadata) if metadata.is_file() => true,
             Ok(_) => {
                 let file = File::options().write(true).open(path)?;
                 return Ok(Self::Special { file, path: path.to_owned() });
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
             Err(error) => return Err(error),
         };
         // A symbolic link stays, and its target is replaced.
-        let path = if earlier.is_some() { fs::canonicalize(path)? } else { path.to_owned() };
+        let path = if exists { fs::canonicalize(path)? } else { path.to_owned() };
         let directory = path.parent().ok_or(io::ErrorKind::NotFound)?;
         // `tempfile` would report a missing directory with the name of the part.
         fs::metadata(Path::new(".").join(directory))?;
         // Only its owner can read it.
         let part =
             tempfile::Builder::new().prefix("export-").suffix(".part").tempfile_in(directory)?;
-        if let Some(earlier) = earlier {
-            part.as_file().set_permissions(earlier.permissions())?;
-        }
         Ok(Self::Regular { part, path })
     }
 

@@ -79,14 +79,14 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     };
     if exported == 0 && name == "-" && !is_json {
         let prefix = printable(&prefix);
-        eprintln!(
+        err_line!(
             "Hint: no key begins with {prefix}; the first argument is the prefix, not the file"
         );
     }
     if has_part {
         return line(summary);
     }
-    eprintln!("{summary}");
+    err_line!("{summary}");
     Ok(())
 }
 

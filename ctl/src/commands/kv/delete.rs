@@ -56,7 +56,7 @@ pub fn request(invocation: &Invocation) -> Result<pb::DeleteRangeRequest, Failur
             return Err(Failure::arguments(TOO_MANY));
         }
         if !invocation.flag("range") {
-            eprintln!(
+            err_line!(
                 "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next \
                  2 seconds to cancel. You can provide `--range` flag to avoid the delay.",
                 go::quote(&to_bytes(key)),

@@ -129,7 +129,7 @@ async fn follow(
     while let Some(response) = stream.next(client).await? {
         let ended = response.canceled;
         if ended {
-            eprintln!("watch was canceled ({})", cancel_reason(&response));
+            err_line!("watch was canceled ({})", cancel_reason(&response));
         } else if response.events.is_empty() {
             let revision = response.header.map_or(0, |header| header.revision);
             line(format!("progress notify: {revision}"))?;
@@ -172,7 +172,7 @@ fn run_for_each_event(run: &[String], response: &pb::WatchResponse) -> Result<()
             Ok(status) => child_process::exit_text(status),
             Err(error) => child_process::spawn_error(program, &error),
         };
-        eprintln!("command [{}] error ({why})", quoted(run));
+        err_line!("command [{}] error ({why})", quoted(run));
         return Err(Failure::silent(failure::ERROR));
     }
     Ok(())
@@ -209,7 +209,7 @@ async fn interactive(mut invocation: Invocation, environment: &[String]) -> Resu
                         tokio::task::spawn_local(async move {
                             let followed = follow(&client, &output, &mut stream, &plan.run).await;
                             if let Err(failure) = followed {
-                                eprintln!("watch was canceled ({failure})");
+                                err_line!("watch was canceled ({failure})");
                             }
                         });
                     }
@@ -219,9 +219,9 @@ async fn interactive(mut invocation: Invocation, environment: &[String]) -> Resu
                             drop(requests.borrow().try_send(progress_request()));
                         }
                     }
-                    Some(_) => eprintln!("Invalid command {text} (only support watch)"),
+                    Some(_) => err_line!("Invalid command {text} (only support watch)"),
                     None => {
-                        eprintln!("Invalid command: {text} (watch and progress supported)");
+                        err_line!("Invalid command: {text} (watch and progress supported)");
                     }
                 }
             }
@@ -237,7 +237,7 @@ fn parse_line(
     environment: &[String],
 ) -> Result<Option<Plan>, Failure> {
     if given.len() < 2 && environment.is_empty() {
-        eprintln!("Invalid command {text} (command type or key is not provided)");
+        err_line!("Invalid command {text} (command type or key is not provided)");
         return Ok(None);
     }
     let invocation = match command_line::parse(&INTERACTIVE, given) {
@@ -249,7 +249,7 @@ fn parse_line(
     match plan(&invocation, words) {
         Ok(plan) => Ok(Some(plan)),
         Err(failure) => {
-            eprintln!("Invalid command {text} ({failure})");
+            err_line!("Invalid command {text} ({failure})");
             Ok(None)
         }
     }

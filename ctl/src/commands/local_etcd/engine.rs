@@ -48,7 +48,7 @@ impl Engine {
             fs::write(format!("/proc/{id}/oom_score_adj"), "1000")
         };
         if let Err(error) = lower() {
-            eprintln!("Warning: cannot lower the rehearsal's priority: {}", go::io_error(&error));
+            err_line!("Warning: cannot lower the rehearsal's priority: {}", go::io_error(&error));
         }
         Ok(Self { process, scratch })
     }

@@ -135,7 +135,7 @@ async fn tested(
     let (server, mut checks) = (server_program(&invocation.text("server"))?, Vec::new());
     conformance::run(&server, &file, invocation, format, &mut checks).await?;
     if format == Format::Json {
-        checks.iter().filter(|check| !check.passed).for_each(|check| eprintln!("{}", check.text()));
+        checks.iter().filter(|check| !check.passed).for_each(|check| err_line!("{}", check.text()));
     }
     let hint = "if the checks fail because one of your rules applies to all keys, pass \
         --skip-tests";
@@ -194,7 +194,7 @@ fn say(output: &Output, text: &str) -> Result<(), Failure> {
     if output.format == Format::Simple {
         return line(text);
     }
-    eprintln!("{text}");
+    err_line!("{text}");
     Ok(())
 }
 

@@ -42,7 +42,7 @@ pub async fn put(mut invocation: Invocation) -> Result<(), Failure> {
         && let Some(machines) = &response.machines
         && let Some(own) = own_rules(machines)
     {
-        eprintln!("Warning: {own}");
+        err_line!("Warning: {own}");
     }
     output.print(&Reply::PutMachine(response))?;
     if is_active && output.format == Format::Simple {

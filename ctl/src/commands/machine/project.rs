@@ -5,6 +5,7 @@ use std::process::Command;
 use std::{fs, io};
 
 use instar_config::PRODUCT_VERSION;
+use instar_config::logging::shell_word;
 use instar_config::machine_library::NEWEST;
 
 use super::component::{only_file, read_component};
@@ -93,7 +94,7 @@ pub fn build(invocation: &Invocation) -> Result<(), Failure> {
     let format = Format::parse(&invocation.text("write-out"))?;
     let file = format!("{}.wasm", package_name()?);
     build_component(Path::new(&file))?;
-    print_result(format, "file", &file, &format!("instarctl machine deploy {file}"))
+    print_result(format, "file", &file, &format!("instarctl machine deploy {}", shell_word(&file)))
 }
 
 /// Checks a file, or the project in the current directory after its own tests. `server` is the
@@ -154,7 +155,7 @@ fn build_component(file: &Path) -> Result<(), Failure> {
     // Cargo would prefer the second variable.
     cargo(build.env("RUSTFLAGS", STACK).env_remove("CARGO_ENCODED_RUSTFLAGS"))?;
     if let Some(outdated) = library_copy::outdated(Path::new(LIBRARY))? {
-        eprintln!(
+        err_line!(
             "Warning: this state machine is {outdated}. Run `instarctl machine update` once the \
              cluster's upgrade is finalised."
         );

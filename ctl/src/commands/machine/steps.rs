@@ -126,7 +126,7 @@ pub async fn shadow_run(
             return Ok(report);
         }
         if output.format == Format::Simple {
-            eprintln!("{}", shadow::progress(&report));
+            err_line!("{}", shadow::progress(&report));
         }
     }
 }

@@ -148,7 +148,7 @@ pub async fn promote(mut invocation: Invocation) -> Result<(), Failure> {
     let records = Records::read(&new).await?;
     // A real standby also lacks the rest record if the old cluster was lost during a replay, so only warn.
     if records.rest() == Rest::Unrecorded && records.check_not_promoted().is_ok() {
-        eprintln!(
+        err_line!(
             "warning: {destination} has no record of being a copy. If these are the old cluster's \
              endpoints, run `promote` on the new cluster too, or `migrate` keeps writing to the \
              new cluster"
@@ -308,20 +308,11 @@ async fn create_data_dirs(invocation: &Invocation, settings: &Settings) -> Resul
     Ok(snapshot.close()?)
 }
 
-/// Returns the settings for the new cluster. It uses TLS only if an endpoint's scheme says so,
-/// because the TLS flags are meant for the old cluster. The credentials are the same: it has the
-/// old cluster's users, or none.
+/// Returns the settings for the new cluster. Its TLS and its credentials are the same: it has the old
+/// cluster's users, or none.
 fn new_cluster(settings: &Settings, destination: &str) -> Settings {
-    let endpoints = destination.split(',').map(|endpoint| match endpoint.trim() {
-        endpoint if endpoint.contains(":/") => endpoint.to_owned(),
-        endpoint => format!("http://{endpoint}"),
-    });
     // Lift the client's size limit: a revision may be as large as the server accepts.
-    Settings {
-        endpoints: endpoints.collect(),
-        request_bytes_max: i32::MAX as usize,
-        ..settings.clone()
-    }
+    Settings { request_bytes_max: i32::MAX as usize, ..settings.for_list(destination) }
 }
 
 /// Waits for the new cluster to start.

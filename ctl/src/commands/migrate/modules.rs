@@ -47,11 +47,11 @@ pub fn check(
                 new cluster";
             return Err(Failure::error(message).with_hint(hint));
         }
-        eprintln!("Warning: {message}.");
+        err_line!("Warning: {message}.");
     }
     let names = enabled(old);
     let names = if names.is_empty() { "none is enabled" } else { &names };
-    eprintln!(
+    err_line!(
         "Note: the copy gets all keys, leases, users and roles, but not the rules and private rows \
          of modules ({names}) or of your own state machine, and not the tenants' limits."
     );

@@ -56,7 +56,7 @@ impl Finished {
             })?;
             line("The new cluster is promoted: `migrate` will never write to it again.")?;
         } else {
-            eprintln!(
+            err_line!(
                 "Note: when you switch, run `instarctl promote` with the new cluster's endpoints."
             );
         }
@@ -181,7 +181,7 @@ impl Migration<'_> {
                 },
                 Err(failure) = self.report_progress() => return Err(failure),
             };
-            eprintln!("Checking both clusters; both must respond.");
+            err_line!("Checking both clusters; both must respond.");
             let agreed = tokio::select! {
                 () = interrupts.next() => None,
                 agreed = self.final_revision() => agreed?,

@@ -177,7 +177,7 @@ pub(crate) fn test(sources: &Sources, format: Format) -> Result<(), Failure> {
         run(&mut compiler, "C tests need a native compiler named `cc`")?;
         let mut test = Command::new(&program);
         run(test.stdout(output_of_tests(format)), "the test compiled, but could not be started")?;
-        eprintln!("{}: passed", source.display());
+        err_line!("{}: passed", source.display());
     }
     Ok(())
 }

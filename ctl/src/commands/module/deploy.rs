@@ -1,6 +1,7 @@
 //! `module deploy` and `module install`: upload and activate a project or a standard module.
 
 use bytes::Bytes;
+use instar_config::logging::shell_word;
 use instar_library::{LIBRARY, Shipped};
 use proto::instar::v1 as pb;
 
@@ -27,7 +28,7 @@ pub async fn deploy(mut invocation: Invocation) -> Result<(), Failure> {
     };
     let (name, modules) = roll_out(&mut invocation, &activation, &component, name).await?;
     if has_no_grant(&modules, &name) {
-        eprintln!("note: {name} is granted no keys; if it needs some, add --grant PREFIX");
+        err_line!("note: {name} is granted no keys; if it needs some, add --grant PREFIX");
     }
     Ok(())
 }
@@ -45,11 +46,11 @@ pub async fn install(mut invocation: Invocation) -> Result<(), Failure> {
         let message = format!("--as {} would replace the standard module of that name", other.name);
         return Err(Failure::arguments(message));
     }
-    let flag = name.as_ref().map(|name| format!(" --as {name}")).unwrap_or_default();
+    let flag = name.as_ref().map(|name| format!(" --as {}", shell_word(name))).unwrap_or_default();
     let component = Bytes::from_static(shipped.component);
     let (name, modules) = roll_out(&mut invocation, &activation, &component, name).await?;
     if has_no_grant(&modules, &name) && !WITHOUT_KEYS.contains(&shipped.name) {
-        eprintln!(
+        err_line!(
             "warning: {name} is granted no keys, so it cannot do anything yet: run `instarctl \
              module install {}{flag} --grant PREFIX`",
             shipped.name

@@ -63,7 +63,7 @@ fn port(invocation: &Invocation) -> Result<u16, Failure> {
     if invocation.is_given("port") || is_free(port) {
         return Ok(port);
     }
-    eprintln!("warning: port {port} is in use, so other commands need --endpoints");
+    err_line!("warning: port {port} is in use, so other commands need --endpoints");
     Ok(0)
 }
 
@@ -108,8 +108,8 @@ impl Reloader<'_> {
                 Err(failure) => {
                     failure.report();
                     match loaded {
-                        Some(_) => eprintln!("Still serving the previous version"),
-                        None => eprintln!("Waiting for a file to change"),
+                        Some(_) => err_line!("Still serving the previous version"),
+                        None => err_line!("Waiting for a file to change"),
                     }
                 }
             }
@@ -128,7 +128,7 @@ impl Reloader<'_> {
         let component = built.map_err(|error| Failure::error(error.to_string()))??;
         let version = (component, self.activation.settings.clone());
         if let Some(same) = loaded.filter(|loaded| loaded.version == version) {
-            eprintln!("{} is unchanged", same.name);
+            err_line!("{} is unchanged", same.name);
             return Ok(Loaded { name: same.name.clone(), version });
         }
         let client = self.client;

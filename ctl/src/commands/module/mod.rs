@@ -24,6 +24,7 @@ mod ts_project;
 use std::time::Duration;
 
 use bytes::Bytes;
+use instar_config::logging::shell_word;
 use proto::instar::v1 as pb;
 
 use self::rollout::{Activation, compiled, upload};
@@ -78,10 +79,11 @@ fn activation(modules: &pb::Modules, digest: &[u8], is_granted: bool) -> Option<
     let component = modules.components.iter().find(|it| it.digest == digest)?;
     let name = Some(&component.name).filter(|name| !name.is_empty())?;
     let keeps_grants = |it: &pb::ModuleStatus| it.name == *name && !it.grants.is_empty();
+    let (word, prefix) = (shell_word(name), shell_word(&format!("/{name}/")));
     Some(if is_granted || modules.modules.iter().any(keeps_grants) {
-        format!("activate {name}")
+        format!("activate {word}")
     } else {
-        format!("activate {name} --grant /{name}/  # or the prefixes that it needs")
+        format!("activate {word} --grant {prefix}  # or the prefixes that it needs")
     })
 }
 

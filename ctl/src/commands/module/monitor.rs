@@ -13,7 +13,7 @@ use crate::command_line::Invocation;
 use crate::commands::support::interrupts::interrupted;
 use crate::commands::{connect_without_deadline, no_arguments, rpc};
 use crate::failure::Failure;
-use crate::output::{CLEAR_SCREEN, Format, Object, array, line};
+use crate::output::{Format, Object, array, line, redraw};
 
 pub async fn logs(mut invocation: Invocation) -> Result<(), Failure> {
     let request = pb::ModuleLogsRequest {
@@ -39,7 +39,7 @@ pub(super) async fn print_logs(
     loop {
         let Some(page) = pages.message().await? else { return Ok(()) };
         if page.dropped > 0 {
-            eprintln!(
+            err_line!(
                 "{} lines were dropped because they were logged faster than they were read",
                 page.dropped
             );
@@ -82,7 +82,8 @@ async fn print_rates(
         let rates = rates(&before, &after, interval);
         match format {
             Format::Json => line(json(&rates))?,
-            _ => line(format!("{}{}", if clears { CLEAR_SCREEN } else { "" }, text(&rates)))?,
+            _ if clears => redraw(&text(&rates))?,
+            _ => line(text(&rates))?,
         }
         before = after;
         rounds -= 1;

@@ -99,7 +99,7 @@ pub async fn query(mut invocation: Invocation) -> Result<(), Failure> {
         }
         if pages == invocation.unsigned("pages") {
             let token = URL_SAFE_NO_PAD.encode(&page.next_page_token);
-            eprintln!("There are more pages; continue with --page-token={token}");
+            err_line!("There are more pages; continue with --page-token={token}");
             return Ok(());
         }
         request.page_token = page.next_page_token;

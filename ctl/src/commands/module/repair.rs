@@ -3,6 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use instar_config::logging::shell_word;
 use proto::instar::v1 as pb;
 
 use super::{name, status};
@@ -22,15 +23,16 @@ pub async fn rollback(mut invocation: Invocation) -> Result<(), Failure> {
     if let Some(target) = &module.rollback {
         let current = module_label(&modules, &name, &module.digest);
         let previous = module_label(&modules, &name, &target.digest);
-        eprintln!("Plan: replace {current} with {previous}, and restore its grants and settings.");
+        err_line!("Plan: replace {current} with {previous}, and restore its grants and settings.");
         if !module.enabled {
-            eprintln!("warning: {name} is disabled, and a rollback enables it");
+            err_line!("warning: {name} is disabled, and a rollback enables it");
         }
         if target.has_migrated {
-            eprintln!(
+            err_line!(
                 "warning: the current version has run its migration, and a rollback does not restore the \
-                 private rows; check with `instarctl module rows {name}` that the previous version can \
-                 read them"
+                 private rows; check with `instarctl module rows {}` that the previous version can \
+                 read them",
+                shell_word(&name)
             );
             if !invocation.flag("yes") {
                 confirm("Roll back?", "nothing was changed").await?;

@@ -76,7 +76,7 @@ impl Activation {
         let activated = async {
             loop {
                 match rpc!(client, Never, module.activate(request.clone())) {
-                    Err(failure) if failure.cause == Cause::StillCompiling => eprintln!(
+                    Err(failure) if failure.cause == Cause::StillCompiling => err_line!(
                         "still waiting for every voter to compile {name}; run `doctor` to check \
                          that all members serve, or press Ctrl-C and repeat this command later"
                     ),
@@ -102,7 +102,7 @@ async fn discard(client: &Client, before: &pb::Modules, upload: &pb::ModuleCompo
     }
     let request = pb::DiscardUploadRequest { digest: upload.digest.clone() };
     if let Err(failure) = rpc!(client, Never, module.discard(request)) {
-        eprintln!("warning: cannot remove the upload: {failure}");
+        err_line!("warning: cannot remove the upload: {failure}");
     }
 }
 

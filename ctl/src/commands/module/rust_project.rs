@@ -120,7 +120,7 @@ fn engine(requested: &str) -> Result<Option<PathBuf>, Failure> {
     if !requested.is_empty() {
         return Err(Failure::error(format!("invalid --server: {reason}")));
     }
-    eprintln!("warning: running the tests without the engine, because {reason}; see --server");
+    err_line!("warning: running the tests without the engine, because {reason}; see --server");
     Ok(None)
 }
 
@@ -137,7 +137,7 @@ fn warn_about_statics(directory: &Path) -> io::Result<()> {
             let found = (1..).zip(text.lines()).filter(|(_, line)| is_mutable_static(line));
             for (number, _) in found {
                 let place = path.display();
-                eprintln!(
+                err_line!(
                     "warning: {place}:{number}: statics are reset for every call; keep state in \
                      `store`"
                 );

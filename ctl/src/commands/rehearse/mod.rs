@@ -12,7 +12,7 @@ mod flags;
 mod report;
 
 use std::cell::RefCell;
-use std::fs::{self, File};
+use std::fs;
 use std::time::{Duration, Instant};
 
 use instar_config::Config;
@@ -80,7 +80,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let as_json = settings.output.format == Format::Json;
     let source = Source::choose(&invocation)?;
     if let Source::Process(process) = &source {
-        eprintln!("rehearsing for the etcd with {process}");
+        err_line!("rehearsing for the etcd with {process}");
     }
     let mut report = Report::default();
     let flags = match source.flags(&invocation) {
@@ -203,11 +203,13 @@ impl Rehearsal<'_> {
 
     /// Returns the snapshot's revision.
     async fn convert(&mut self, client: &Client, job: &Job) -> Result<u64, Stopped> {
-        eprintln!("saving a snapshot in {}", job.scratch.display());
-        let (bytes, _) =
-            download(client, &mut File::create(job.scratch.join("db")).map_err(Failure::from)?)
-                .await?;
-        eprintln!("converting {}", go::size(bytes));
+        err_line!("saving a snapshot in {}", job.scratch.display());
+        let (bytes, _) = download(
+            client,
+            &mut instar_storage::create_private(&job.scratch.join("db")).map_err(Failure::from)?,
+        )
+        .await?;
+        err_line!("converting {}", go::size(bytes));
         let began = Instant::now();
         let revision = match self.engine.ask(serde_json::to_string(job)).await? {
             Reply::Converted { revision } => revision,
@@ -223,7 +225,7 @@ impl Rehearsal<'_> {
 
     async fn replay(&mut self, etcd: &Etcd, first_revision: u64) -> Result<(), Stopped> {
         let (period, began) = (self.servers.invocation.duration("for"), Instant::now());
-        eprintln!("replaying etcd's writes for {}", go::duration(period));
+        err_line!("replaying etcd's writes for {}", go::duration(period));
         let mut reported = began;
         let Hash { revision, hash, .. } = loop {
             sleep(ROUND_INTERVAL.min(period.saturating_sub(began.elapsed()))).await;
@@ -239,7 +241,7 @@ impl Rehearsal<'_> {
             if reported.elapsed() >= PROGRESS_INTERVAL {
                 reported = Instant::now();
                 let left = Duration::from_secs(period.saturating_sub(began.elapsed()).as_secs());
-                eprintln!("{} requests agree, {} left", self.report.requests, go::duration(left));
+                err_line!("{} requests agree, {} left", self.report.requests, go::duration(left));
             }
         };
         let count = self.report.requests;

@@ -15,8 +15,8 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
         let Some(child) = found else {
             let words: Vec<String> =
                 invocation.arguments.iter().map(|word| format!("`{word}`")).collect();
-            eprintln!("Unknown help topic [{}]", words.join(" "));
-            eprint!("{}", command_line::usage(&path[..1]));
+            err_line!("Unknown help topic [{}]", words.join(" "));
+            crate::terminal::write_err(&command_line::usage(&path[..1]));
             return Ok(());
         };
         path.push(child);

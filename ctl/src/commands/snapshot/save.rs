@@ -1,8 +1,7 @@
 //! `snapshot save`: downloads a snapshot, verifies its checksum, and may encrypt it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{Context, SHA256};
@@ -19,8 +18,6 @@ use crate::output::line;
 use crate::settings::Settings;
 use crate::{go, logging};
 
-/// A snapshot contains all keys, so only its owner may read it.
-const FILE_MODE: u32 = 0o600;
 const ETCD_DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -83,9 +80,7 @@ pub async fn save_to(
     path: &str,
 ) -> Result<String, Failure> {
     let started = Instant::now();
-    let mut options = File::options();
-    options.write(true).create(true).truncate(true).mode(FILE_MODE);
-    let mut file = options.open(part).map_err(|error| {
+    let mut file = instar_storage::create_private(part.as_ref()).map_err(|error| {
         let why = go::path_error("open", part, &error);
         Failure::error(format!("could not open {part} ({why})"))
     })?;

@@ -71,7 +71,7 @@ pub fn of_flag(invocation: &Invocation, flag: &str) -> Result<u64, Failure> {
         return Err(Failure::arguments(message).with_hint(hint));
     }
     let (time_ms, reading) = parse(flag, &text, &now)?;
-    eprintln!("{reading}");
+    err_line!("{reading}");
     Ok(time_ms)
 }
 

@@ -45,7 +45,7 @@ pub async fn with_progress<T>(
             && current != printed
             && output.format == Format::Simple
         {
-            eprintln!("{current}");
+            err_line!("{current}");
             printed = current;
         }
     }

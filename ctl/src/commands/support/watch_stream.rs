@@ -16,6 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status, Streaming};
 
+use crate::cause::Cause;
 use crate::client::{self, Client, Retry};
 use crate::failure::Failure;
 
@@ -60,16 +61,18 @@ impl WatchStream {
                 () = &mut self.moved => Err(Status::unavailable("the client has moved")),
             };
             let mut response = match received {
+                // The token has ended between the login and the request.
+                Ok(Some(refused))
+                    if refused.created
+                        && client.needs_login(Cause::of_text(&refused.cancel_reason)) =>
+                {
+                    self.reopen(client).await?;
+                    continue;
+                }
                 Ok(Some(response)) => response,
                 Ok(None) => return Ok(None),
                 Err(status) if is_lost(&status) => {
-                    // If this call is cancelled, the next one must reopen the stream too.
-                    self.moved = Box::pin(std::future::ready(()));
-                    let (requests, responses) = open_stream(client, &self.request).await?;
-                    self.requests.replace(requests);
-                    self.responses = responses;
-                    self.moved = Box::pin(client.moved());
-                    self.received = 0;
+                    self.reopen(client).await?;
                     continue;
                 }
                 Err(status) => return Err(status.into()),
@@ -84,6 +87,17 @@ impl WatchStream {
             }
             return Ok(Some(response));
         }
+    }
+
+    async fn reopen(&mut self, client: &Client) -> Result<(), Failure> {
+        // If this call is cancelled, the next one must reopen the stream too.
+        self.moved = Box::pin(std::future::ready(()));
+        let (requests, responses) = open_stream(client, &self.request).await?;
+        self.requests.replace(requests);
+        self.responses = responses;
+        self.moved = Box::pin(client.moved());
+        self.received = 0;
+        Ok(())
     }
 
     /// Advances the resume revision.

@@ -40,7 +40,7 @@ pub async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
         }
     } else {
         for module in modules_of(&client, &tenant).await? {
-            eprintln!(
+            err_line!(
                 "Warning: the module {module} keeps what the tenant has stored in it: see `instarctl module list`."
             );
         }
@@ -96,7 +96,7 @@ async fn warn_of_other_roles(client: &Client, tenant: &Tenant) -> Result<(), Fai
     for name in &tenant.users {
         let user = rpc!(client, Read, auth.user_get(AuthUserGetRequest { name: name.clone() }))?;
         if let Some(role) = user.roles.iter().find(|role| **role != tenant.name) {
-            eprintln!(
+            err_line!(
                 "Warning: the user {name:?} keeps the role {role:?}, and will have no limits: delete that user too."
             );
         }

@@ -93,10 +93,10 @@ pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
     let (client, format) = connect_for_tenants(&mut invocation).await?;
     let listed = find_with_status(&client, &name).await?;
     if let Some(Finding::NotChecked(what)) = instar_doctor::tenants_unreported(&listed) {
-        eprintln!("Warning: {what}.");
+        err_line!("Warning: {what}.");
     }
     if !listed.is_enforced && !listed.tenants.is_empty() {
-        eprintln!(
+        err_line!(
             "Warning: authentication is off, so nothing is counted or limited: run `instarctl auth enable`."
         );
     }
@@ -210,12 +210,12 @@ async fn report_change(
     ];
     for finding in found {
         if let Some(Finding::Problem(summary, advice)) = finding {
-            eprintln!("Warning: {summary}; {advice}.");
+            err_line!("Warning: {summary}; {advice}.");
         }
     }
     let Some(tenant) = own.first().filter(|_| is_new) else { return Ok(()) };
     if listed.compacted_revision == 0 && !compacts_itself(client).await {
-        eprintln!(
+        err_line!(
             "Warning: nothing has compacted this cluster, and a tenant whose history is full \
              cannot write until the next compaction; start the members with \
              --auto-compaction-retention=5m."
@@ -229,7 +229,7 @@ async fn report_change(
             && permission.range_end != [0][..]
             && permission.range_end <= end;
         if !is_inside {
-            eprintln!(
+            err_line!(
                 "Warning: the tenant's role may also write at {}, where the tenant's limits do not \
                  apply.",
                 go::quote(&permission.key)
@@ -237,14 +237,14 @@ async fn report_change(
         }
     }
     for module in instar_doctor::modules_of_tenant(tenant, &modules) {
-        eprintln!(
+        err_line!(
             "Warning: the tenant's users can call the module {}, and access data that other users \
              have stored in it.",
             module.name
         );
     }
     if tenant.users.is_empty() {
-        eprintln!(
+        err_line!(
             "The tenant has no user yet: grant its role to a user with `instarctl user grant-role \
              USER {name}`."
         );

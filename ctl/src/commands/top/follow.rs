@@ -33,7 +33,7 @@ pub async fn run(
         let client = endpoint::connect(invocation, settings, address).await?;
         let mut responses = rpc!(client, Read, load.follow(request.clone()))?;
         responses.message().await?;
-        eprintln!("Following the requests that {address} serves");
+        err_line!("Following the requests that {address} serves");
         Ok::<_, Failure>(responses)
     };
     let follow = async |address| {
@@ -41,12 +41,12 @@ pub async fn run(
         if let Err(failure) = &opened
             && endpoints.len() > 1
         {
-            eprintln!("Not following {address}: {}", explain(failure.clone()));
+            err_line!("Not following {address}: {}", explain(failure.clone()));
         }
         let mut responses = opened?;
         loop {
             let why = print_all(&mut responses, address, settings.output.format).await?;
-            eprintln!("Reconnecting to {address}, whose requests are missed meanwhile: {why}");
+            err_line!("Reconnecting to {address}, whose requests are missed meanwhile: {why}");
             responses = loop {
                 tokio::time::sleep(RECONNECT_INTERVAL).await;
                 if let Ok(responses) = open(address).await {
@@ -71,7 +71,7 @@ async fn print_all(
             Err(status) => return Ok(Failure::from(status).message),
         };
         if dropped > 0 {
-            eprintln!("{address} dropped {dropped} lines: they came faster than they were read");
+            err_line!("{address} dropped {dropped} lines: they came faster than they were read");
         }
         let show = if format == Format::Json { one_line } else { summary };
         line(Vec::from_iter(lines.iter().map(|it| show(it))).join("\n"))?;

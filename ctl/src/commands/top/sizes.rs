@@ -56,7 +56,7 @@ pub async fn measure(
         Ok(listed) => listed.modules,
         // Unlike the keys, they need a leader and a voter.
         Err(why) => {
-            eprintln!("Warning: the modules are not counted: {why}");
+            err_line!("Warning: the modules are not counted: {why}");
             Vec::new()
         }
     };

@@ -16,7 +16,7 @@ use super::text::{self, ESTIMATES, marked, rate, time};
 use crate::command_line::Invocation;
 use crate::failure::Failure;
 use crate::go;
-use crate::output::{CLEAR_SCREEN, Format, Object, array, line};
+use crate::output::{Format, Object, array, line, redraw};
 use crate::settings::Settings;
 
 const COLUMNS: [&str; 10] =
@@ -57,17 +57,16 @@ pub async fn run(
     };
     let mut response = Ok(ask(&mut source).await?);
     if !once && let Err(failure) = source.learn_members().await {
-        eprintln!("Only --endpoints will be used, because the members are unknown: {failure}");
+        err_line!("Only --endpoints will be used, because the members are unknown: {failure}");
     }
-    let draw = |text: &str| line(format!("{CLEAR_SCREEN}{text}"));
     loop {
         let size = if is_screen { Size::of_terminal() } else { Size::UNLIMITED };
         match response {
             Ok(top) if is_json => line(json(by, &top))?,
-            Ok(top) if is_screen => draw(&size.fit(&screen(by, &top, size.columns)))?,
+            Ok(top) if is_screen => redraw(&size.fit(&screen(by, &top, size.columns)))?,
             Ok(top) => line(screen(by, &top, size.columns))?,
-            Err(failure) if is_screen => draw(&reconnecting(failure))?,
-            Err(failure) => eprintln!("{}", reconnecting(failure)),
+            Err(failure) if is_screen => redraw(&reconnecting(failure))?,
+            Err(failure) => err_line!("{}", reconnecting(failure)),
         }
         if once {
             return Ok(());

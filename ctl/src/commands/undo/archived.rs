@@ -26,7 +26,7 @@ pub async fn read(archive: &Replayer, target: Target, spans: &[Span]) -> Result<
         let hint = format!("use --prefix with --to-rev {}", point.revision);
         return Err(Failure::error(why).with_hint(hint));
     }
-    eprintln!("Read {point} of cluster {cluster} from the archive.");
+    err_line!("Read {point} of cluster {cluster} from the archive.");
     Ok(Source::Backup(Box::new(backup::read(File::open(&export.file)?, spans)?)))
 }
 

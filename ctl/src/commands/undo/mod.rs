@@ -109,7 +109,7 @@ async fn make_plan(
             let latest = check_revision(plan.client, &spans[0], 0).await?;
             let times = RevisionTimes::required(plan.client, "to-time").await?;
             let revision = times.revision_at(*time_ms, latest)?;
-            eprintln!("At that time the cluster was at revision {revision}.");
+            err_line!("At that time the cluster was at revision {revision}.");
             Source::Revision(revision)
         }
         (Mode::ReturnTo(_), None) => Source::Revision(invocation.integer("to-rev")),

@@ -203,7 +203,7 @@ impl Report {
     }
 
     pub fn postponed(&self, reason: &str) {
-        self.bar.suspend(|| eprintln!("Deleting keys first, because a put was refused: {reason}"));
+        self.bar.suspend(|| err_line!("Deleting keys first, because a put was refused: {reason}"));
     }
 
     pub fn wrote(&mut self, count: usize) {

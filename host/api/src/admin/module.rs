@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use instar_apply::{Checked, Handle, HookState, MachineDigest, NewSettings};
+use instar_config::logging::shell_word;
 use instar_node::upload::Upload;
 use instar_raft::MemberRecord;
 use instar_runtime::{Fault, Module};
@@ -86,8 +87,9 @@ pub async fn roll_back(
         } else {
             format!(
                 "the module {name:?} was rolled back already, or its previous settings are from before \
-                 the cluster's upgrade; `instarctl module activate {name} --digest {}` activates its \
+                 the cluster's upgrade; `instarctl module activate {} --digest {}` activates its \
                  other version with the current settings",
+                shell_word(&name),
                 digest_name(&slot.previous)
             )
         };

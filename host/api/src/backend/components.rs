@@ -58,9 +58,6 @@ pub trait ProcedureBackend: KvBackend {
         slot: Slot,
     ) -> impl Future<Output = Result<Evaluation, RequestError>> + Send;
 
-    /// The applied index of the state that [`Self::evaluate`] would read now.
-    fn latest_index(&self) -> u64;
-
     /// Runs a call on this member's state, without applying it or checking permissions. Returns what
     /// it would wait for, or `None` if it would end in any other way.
     fn would_wait(

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use instar_apply::{Standby, TokenKey};
 use instar_node::scheduler::Scheduler;
+use instar_raft::clock::ClockReading;
+use proto::instar::log::EndedToken;
 
 use super::member::MemberBackend;
 use crate::error::RequestError;
@@ -28,8 +30,17 @@ pub trait IdentityBackend: MemberBackend {
     /// The cluster's key for signing simple tokens. `None` until the first token is issued.
     fn token_key(&self) -> Result<Option<TokenKey>, RequestError>;
 
-    /// Approximate cluster time in milliseconds. Only differences are meaningful.
-    fn time_ms(&self) -> u64;
+    /// The replicated time. Only differences are meaningful.
+    fn clock(&self) -> ClockReading;
+
+    /// The applied index of the latest view. Called for every message of a stream, so it must be cheap.
+    fn latest_index(&self) -> u64;
+
+    /// Changes whenever a user signs out.
+    fn sign_out_count(&self) -> Result<u64, RequestError>;
+
+    /// The tokens that a user has ended by signing out.
+    fn ended_tokens(&self, user: &str) -> Result<Vec<EndedToken>, RequestError>;
 
     /// The state machine that a rollback would activate. `None` unless the active one is on
     /// probation.

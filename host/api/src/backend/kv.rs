@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use instar_node::scheduler::{Slot, Unsent, Work};
 use instar_runtime::Admission;
+use proto::instar::log::SignOut;
 
 use super::identity::IdentityBackend;
 use crate::error::RequestError;
@@ -79,6 +80,9 @@ pub trait LeaseBackend: KvBackend {
 pub trait AuthBackend: KvBackend {
     /// Proposes a `token_key` and waits until one exists. Another member's proposal may win.
     fn make_token_key(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
+
+    /// Ends a token on all members.
+    fn sign_out(&self, command: SignOut) -> impl Future<Output = Result<(), RequestError>> + Send;
 
     /// Rejects a request to enable authentication if an automatic rollback could disable it again.
     fn check_auth_survives_rollback(&self) -> Result<(), RequestError>;

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - The connection and all its calls count against the first tenant that it has served.
-//! - A revoked connection stays revoked, and closes within `limits::CLOSE_GRACE`.
+//! - A connection that must close does so within `limits::CLOSE_GRACE`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -43,10 +43,6 @@ struct State {
     users: BTreeMap<Arc<str>, (u64, UserKind)>,
     calls: usize,
     charged: Option<Charged>,
-    is_revoked: bool,
-    /// Whether the connection has created a watcher that counts against no tenant, and one that has no known user.
-    has_uncounted_watcher: bool,
-    has_anonymous_watcher: bool,
 }
 
 struct Charged {
@@ -98,20 +94,6 @@ impl ClientConnection {
         charged.wide.is_some()
     }
 
-    pub(crate) fn note_uncounted_watcher(&self, user: &UserKind) {
-        let mut state = self.state.lock();
-        state.has_uncounted_watcher = true;
-        state.has_anonymous_watcher |= matches!(user, UserKind::Unknown);
-    }
-
-    /// Closes the connection if it has created a watcher without a known user. A watcher that was
-    /// created while authentication was off would see the keys of every tenant.
-    pub(super) fn end_anonymous_watchers(&self) {
-        if self.state.lock().has_anonymous_watcher {
-            self.advance(Phase::Closing);
-        }
-    }
-
     /// Returns once the connection must accept no further call.
     pub(crate) async fn closing(&self) {
         self.reached(Phase::Closing).await;
@@ -133,15 +115,6 @@ impl ClientConnection {
         self.phase.send_modify(|it| *it = phase.max(*it));
     }
 
-    pub(crate) fn has_users(&self) -> bool {
-        !self.state.lock().users.is_empty()
-    }
-
-    /// Whether one of the connection's users has lost the permissions with which it may have opened streams.
-    pub(super) fn is_revoked(&self) -> bool {
-        self.state.lock().is_revoked
-    }
-
     /// `None` if the user was not looked up since that auth revision.
     pub(super) fn kind_of(&self, user: &str, auth_revision: u64) -> Option<UserKind> {
         match self.state.lock().users.get(user) {
@@ -156,7 +129,7 @@ impl ClientConnection {
         outdated.map(|(user, _)| user.clone()).collect()
     }
 
-    /// Records the result of looking up a user, and revokes the connection if that invalidates its streams.
+    /// Records the result of looking up a user, and closes the connection if it no longer counts as it should.
     ///
     /// # Errors
     /// The user's tenant is at its limit of connections or calls. The connection then closes.
@@ -168,23 +141,22 @@ impl ClientConnection {
         has_tenants: bool,
     ) -> Result<(), RequestError> {
         let mut state = self.state.lock();
-        state.is_revoked |= match (state.users.get(user), kind) {
+        let mut must_close = match (state.users.get(user), kind) {
             (Some((at, _)), _) if *at >= auth_revision => return Ok(()),
             (Some((_, UserKind::OfTenant(old))), UserKind::OfTenant(new)) => !Arc::ptr_eq(old, new),
             (Some((_, UserKind::OfTenant(_))), _) => true,
             (Some((_, UserKind::Ordinary)), UserKind::Unknown) => has_tenants,
-            (Some(_), UserKind::OfTenant(_)) => state.has_uncounted_watcher,
             _ => false,
         };
         let mut result = Ok(());
         if let (Some(tenant), None) = (kind.tenant(), &state.charged) {
             state.charged = Charged::new(tenant, state.calls);
             if state.charged.is_none() {
-                state.is_revoked = true;
+                must_close = true;
                 result = Err(RequestError::TooManyRequests);
             }
         }
-        if state.is_revoked {
+        if must_close {
             self.advance(Phase::Closing);
         }
         if result.is_ok() {

@@ -1,27 +1,21 @@
 //! Tracks this member's client connections, and the tenant whose limits each one counts against.
 //!
 //! A connection is *unidentified* until it has served a known user: one that exists and has a role.
-//! A connection is *revoked*, and then closed, when its streams may rest on permissions that a user
-//! has lost, for example because the user has left its tenant.
+//! A connection is closed when it counts against a tenant that its user has left.
 //!
 //! ```text
-//! accepted ─> unidentified ─> a known user: its tenant's, or ordinary ─> the user leaves: revoked
+//! accepted ─> unidentified ─> a known user: its tenant's, or ordinary ─> the user leaves: closed
 //! ```
 //!
-//! Invariants:
-//! - In a cluster that has never had tenants, this module closes no connection.
-//! - Before a stream gets an event, its connection's users are checked against a state that
-//!   includes the event. A periodic check would not be enough: a lagging member may apply, in one
-//!   batch, the deletion of a tenant and the writes of a new tenant to the same keys.
+//! Invariant: in a cluster that has never had tenants, this module closes no connection.
 
 mod connection;
 mod unidentified;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use instar_config::logging;
 use instar_node::scheduler::{Tenants, UserKind};
 use parking_lot::Mutex;
 
@@ -33,9 +27,6 @@ use crate::{limits, users};
 pub(crate) struct Clients {
     pub(crate) tenants: Tenants,
     has_tenants: AtomicBool,
-    /// The auth revision of a state at `revision` or later.
-    auth_revision: AtomicU64,
-    revision: AtomicU64,
     connections: usize,
     open: Mutex<Open>,
 }
@@ -69,8 +60,6 @@ impl Clients {
         Self {
             tenants: Tenants::new(connections, names_in_metrics),
             has_tenants: AtomicBool::new(false),
-            auth_revision: AtomicU64::new(0),
-            revision: AtomicU64::new(0),
             connections,
             open: Mutex::default(),
         }
@@ -115,49 +104,8 @@ impl Clients {
         Ok(kind)
     }
 
-    /// Checks that a connection's streams may get the events up to `revision`.
-    ///
-    /// # Errors
-    /// The connection is revoked, or the state cannot be read. Clients then watch again, with their
-    /// current permissions.
-    pub(crate) fn check_events(
-        &self,
-        backend: &impl IdentityBackend,
-        connection: &ClientConnection,
-        revision: i64,
-    ) -> Result<(), RequestError> {
-        if !connection.has_users() {
-            return Ok(());
-        }
-        if revision.cast_unsigned() > self.revision.load(Ordering::Acquire) {
-            self.read_auth_revision(backend)?;
-        }
-        self.identify_again(backend, connection)?;
-        if connection.is_revoked() {
-            return Err(RequestError::Unavailable("the user's tenant has changed".to_owned()));
-        }
-        Ok(())
-    }
-
-    /// Closes the connections that must end although they are idle. Calls `auth_changed` after
-    /// authentication, users or roles have changed. Runs until the server stops.
-    pub(crate) async fn supervise(&self, backend: &impl IdentityBackend, auth_changed: impl Fn()) {
-        let mut checked = None;
-        loop {
-            let before = checked;
-            if let Err(error) = self.check_all(backend, &mut checked).await {
-                // The member is out of service, which is reported elsewhere.
-                logging::debug!(%error, "cannot check the users of connections");
-            }
-            if checked != before {
-                auth_changed();
-            }
-            tokio::time::sleep(limits::CONNECTION_CHECK_INTERVAL).await;
-        }
-    }
-
-    /// `checked` is the auth revision of the last check.
-    async fn check_all(
+    /// Closes the connections that must end. `checked` is the auth revision of the last check.
+    pub(crate) async fn check_all(
         &self,
         backend: &impl IdentityBackend,
         checked: &mut Option<u64>,
@@ -167,20 +115,17 @@ impl Clients {
             *checked = None;
             return Ok(());
         }
-        let auth_revision = Some(self.read_auth_revision(backend)?);
-        if *checked != auth_revision {
+        let auth_revision = users::auth_revision(backend)?;
+        if *checked != Some(auth_revision) {
             self.has_tenants.store(!users::tenants(backend)?.is_empty(), Ordering::Relaxed);
             let all = Vec::from_iter(self.open.lock().all.values().map(Arc::downgrade));
             for connection in all {
                 if let Some(connection) = connection.upgrade() {
-                    self.identify_again(backend, &connection)?;
-                    if self.has_tenants() {
-                        connection.end_anonymous_watchers();
-                    }
+                    self.identify_again(backend, &connection, auth_revision)?;
                 }
                 tokio::task::coop::consume_budget().await;
             }
-            *checked = auth_revision;
+            *checked = Some(auth_revision);
         }
         if self.has_tenants() {
             let mut open = self.open.lock();
@@ -190,23 +135,15 @@ impl Clients {
         Ok(())
     }
 
-    fn read_auth_revision(&self, backend: &impl IdentityBackend) -> Result<u64, RequestError> {
-        let revision = backend.revision();
-        let found = users::record(|query| backend.query_local(query), "", false)?.auth_revision;
-        self.auth_revision.fetch_max(found, Ordering::Relaxed);
-        self.revision.store(revision, Ordering::Release);
-        Ok(found)
-    }
-
     fn identify_again(
         &self,
         backend: &impl IdentityBackend,
         connection: &ClientConnection,
+        auth_revision: u64,
     ) -> Result<(), RequestError> {
-        let auth_revision = self.auth_revision.load(Ordering::Relaxed);
         for user in connection.users_before(auth_revision) {
             match self.identify(backend, connection, &user, auth_revision) {
-                // The user has joined a tenant that is at its limits, so `set_user` has revoked the connection.
+                // The user has joined a tenant that is at its limits, so `set_user` closes the connection.
                 Ok(_) | Err(RequestError::TooManyRequests) => {}
                 Err(error) => return Err(error),
             }

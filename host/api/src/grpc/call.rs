@@ -267,6 +267,8 @@ pub(crate) struct Responder<'a> {
     /// Counts sent messages.
     meter: Call<'a>,
     sent_bytes: usize,
+    /// Asked before each message. Whoever sets it ends the call once it has returned false.
+    may_send: Option<&'a (dyn Fn() -> bool + Sync)>,
 }
 
 impl<'a> Responder<'a> {
@@ -284,7 +286,17 @@ impl<'a> Responder<'a> {
             backlog,
             meter,
             sent_bytes: 0,
+            may_send: None,
         }
+    }
+
+    /// Sends no further message once `may_send` has returned false.
+    pub(crate) fn guard(&mut self, may_send: &'a (dyn Fn() -> bool + Sync)) {
+        self.may_send = Some(may_send);
+    }
+
+    pub(crate) fn may_send(&self) -> bool {
+        self.may_send.is_none_or(|may_send| may_send())
     }
 
     /// Responds with the client's subtype of `application/grpc`.
@@ -335,6 +347,9 @@ impl<'a> Responder<'a> {
 
     /// Sends one response message, waiting for flow-control capacity.
     pub(crate) async fn message(&mut self, frame: Frame) -> Result<(), Disconnected> {
+        if !self.may_send() {
+            return Err(Disconnected);
+        }
         self.count(frame.message_bytes());
         if frame.bytes() <= limits::SMALL_MESSAGE_BYTES {
             let stream = self.stream()?;
@@ -399,7 +414,7 @@ impl<'a> Responder<'a> {
 
     /// Ends the call.
     ///
-    /// Only a deadline ends a call in the middle of a message. Trailers there would make a client
+    /// Only a deadline or a withdrawal of access ends a call in the middle of a message. Trailers there would make a client
     /// report a truncated message instead of the status, so the stream is reset: grpc-go reports a
     /// reset after its deadline as `DeadlineExceeded`.
     pub(crate) fn finish(mut self, result: Result<(), Status>) {

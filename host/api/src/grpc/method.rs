@@ -101,6 +101,7 @@ methods! {
     "/instar.v1.Cluster/RevisionTimes" => RevisionTimes,
     "/instar.v1.Tenants/Change" => ChangeTenant,
     "/instar.v1.Tenants/List" => ListTenants,
+    "/instar.v1.Tokens/SignOut" => SignOut,
     "/instar.v1.Load/Top" => LoadTop,
     "/instar.v1.Load/Sizes" => LoadSizes,
     "/instar.v1.Load/Follow" => LoadFollow,
@@ -140,6 +141,12 @@ impl Method {
             || self.is_stream() && self != Method::LeaseKeepAlive
     }
 
+    /// Whether a call goes on after its permission was checked, and so must end if that is withdrawn.
+    pub(crate) fn outlasts_its_check(self) -> bool {
+        use Method::*;
+        self.is_stream() || matches!(self, RangeStream | Snapshot | Lock | Campaign)
+    }
+
     /// Whether a call may change keys, leases, users, members, alarms or components.
     pub(crate) fn may_write(self) -> bool {
         use EtcdRequest::{AuthRoleGet, AuthRoleList, AuthStatus, AuthUserGet, AuthUserList};
@@ -149,7 +156,7 @@ impl Method {
             Lock | Unlock | Campaign | Proclaim | Resign | ModuleCall => true,
             MemberAdd | MemberRemove | MemberUpdate | MemberPromote | AddReplica => true,
             MoveLeader | TransferLeader | Defragment | Downgrade | UpgradeFinalise => true,
-            ArchiveBase | MachineRepair | ChangeTenant => true,
+            ArchiveBase | MachineRepair | ChangeTenant | SignOut => true,
             MachinePut | MachinePrepare | MachineActivate | MachineRollback | MachineFinalise => {
                 true
             }
@@ -188,7 +195,7 @@ impl Method {
 }
 
 /// The services that have at least one implemented method.
-pub(crate) const SERVICES: [&str; 18] = [
+pub(crate) const SERVICES: [&str; 19] = [
     AUTH_SERVICE,
     "instar.v1.Browse",
     "instar.v1.Cluster",
@@ -196,6 +203,7 @@ pub(crate) const SERVICES: [&str; 18] = [
     "instar.v1.Machine",
     "instar.v1.Module",
     "instar.v1.Tenants",
+    "instar.v1.Tokens",
     "instar.v1.Upgrade",
     "etcdserverpb.Watch",
     "v3lockpb.Lock",

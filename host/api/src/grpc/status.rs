@@ -47,6 +47,14 @@ impl Status {
         Status::new(Code::InvalidArgument, message)
     }
 
+    pub(crate) fn invalid_token() -> Status {
+        Status::new(Code::Unauthenticated, "etcdserver: invalid auth token")
+    }
+
+    pub(crate) fn permission_denied() -> Status {
+        Status::new(Code::PermissionDenied, "etcdserver: permission denied")
+    }
+
     /// The value of `grpc-status`.
     pub(crate) fn code_header(&self) -> HeaderValue {
         HeaderValue::from(self.code)

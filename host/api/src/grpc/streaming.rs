@@ -244,6 +244,9 @@ impl<'r, 'c> Responses<'r, 'c> {
 
     /// Queues a message for the next `drive`, which coalesces small messages.
     pub(crate) fn push_later(&mut self, frame: Frame) {
+        if !self.responder.may_send() {
+            return;
+        }
         self.responder.count(frame.message_bytes());
         self.queued_bytes += frame.bytes();
         self.queue.push_back(frame);

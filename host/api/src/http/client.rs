@@ -9,12 +9,12 @@ use super::loopback::Loopback;
 use crate::clients::ClientConnection;
 use crate::context::Service;
 use crate::identity::CertificateName;
-use crate::net::listener::Protocols;
+use crate::net::listener::Port;
 
 /// The state of one client connection.
 pub(crate) struct Client<C> {
     pub(crate) service: Arc<Service<C>>,
-    pub(crate) protocols: Protocols,
+    pub(crate) port: Port,
     /// Whether the listener serves the web console.
     pub(crate) has_console: bool,
     /// Whether the connection uses TLS.

@@ -10,21 +10,24 @@ use http::header::{
     ACCESS_CONTROL_ALLOW_ORIGIN, HOST, ORIGIN, UPGRADE, USER_AGENT,
 };
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use instar_config::{Cors, HttpConfig};
+use instar_console::{authority, is_own_origin, unknown_host};
 
 use super::response::{HttpResponse, error};
+use crate::net::listener::{Port, Protocols};
 
 /// Whether a request has headers that browsers add, but health probes and scrapers do not.
 pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
     let agent = headers.get(USER_AGENT).map_or(&b""[..], HeaderValue::as_bytes);
     headers.contains_key(ORIGIN)
         || headers.contains_key(ACCEPT_LANGUAGE)
+        || headers.contains_key("sec-fetch-site")
         || agent.starts_with(b"Mozilla/")
 }
 
 /// Rejects a request whose Host is not listed, to prevent DNS rebinding.
-pub fn check_host(http: &HttpConfig, headers: &HeaderMap) -> Option<HttpResponse> {
+pub(crate) fn check_host(http: &HttpConfig, headers: &HeaderMap) -> Option<HttpResponse> {
     let host = headers.get(HOST).map_or("", |host| host.to_str().unwrap_or_default());
     // Without the port, and without the brackets of an IPv6 address.
     let name = match host.strip_prefix('[') {
@@ -35,6 +38,16 @@ pub fn check_host(http: &HttpConfig, headers: &HeaderMap) -> Option<HttpResponse
     if http.host_whitelist.is_empty() || http.host_whitelist.iter().any(|listed| listed == name) {
         return None;
     }
+    Some(unlisted_host(name))
+}
+
+/// Whether `--host-whitelist` applies. DNS rebinding cannot defeat TLS. Probes and scrapers may address a
+/// metrics port by any name, as in etcd.
+pub(crate) fn needs_listed_host(port: Port, is_secure: bool, headers: &HeaderMap) -> bool {
+    !is_secure && (port.protocols != Protocols::MetricsOnly || is_browser(headers))
+}
+
+fn unlisted_host(name: &str) -> HttpResponse {
     tracing::warn!(host = name, "rejecting HTTP request to prevent DNS rebinding attacks");
     let body = format!(
         "\netcd received your request, but the Host header was unrecognized.\n\n\
@@ -44,21 +57,39 @@ pub fn check_host(http: &HttpConfig, headers: &HeaderMap) -> Option<HttpResponse
          - e.g. etcd --host-whitelist {name:?}\n\n\
          This requirement has been added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n"
     );
-    Some(error(StatusCode::MISDIRECTED_REQUEST, &body))
+    error(StatusCode::MISDIRECTED_REQUEST, &body)
 }
 
-/// Rejects a request that could have an effect, if it comes from a page whose origin is not listed.
-pub fn check_origin(
+/// The checks of etcd's routes. Rejects a page of a foreign origin, unless the operator has listed it.
+///
+/// After DNS rebinding, a foreign page has the request's origin, and sends none with a GET. On a loopback
+/// port, a browser must therefore use a name that the member knows. Other programs may use any.
+pub fn check_etcd_route(
     http: &HttpConfig,
-    method: &Method,
-    headers: &HeaderMap,
+    port: Port,
+    is_secure: bool,
+    head: &Parts,
 ) -> Option<HttpResponse> {
-    let origin = headers.get(ORIGIN)?;
-    let only_reads = method.is_safe() && !headers.contains_key(UPGRADE);
-    if only_reads || allowed_origin(http, headers).is_some() {
+    let headers = &head.headers;
+    if needs_listed_host(port, is_secure, headers)
+        && let Some(rejection) = check_host(http, headers)
+    {
+        return Some(rejection);
+    }
+    if !is_browser(headers) || allowed_origin(http, headers).is_some() {
         return None;
     }
-    Some(not_listed(origin))
+    if port.has_loopback_address
+        && !is_secure
+        && let Some(host) = unknown_host(authority(head), &http.console.host_names)
+    {
+        return Some(unlisted_host(&host));
+    }
+    let origin = headers.get(ORIGIN)?;
+    // Without CORS headers, a foreign page cannot read the response.
+    let only_reads = head.method.is_safe() && !headers.contains_key(UPGRADE);
+    let is_own = origin.to_str().is_ok_and(|it| is_own_origin(it, authority(head), is_secure));
+    (!only_reads && !is_own).then(|| not_listed(origin))
 }
 
 /// Rejects a request from a page of another origin, unless the operator has allowed that origin.
@@ -71,7 +102,7 @@ pub(crate) fn check_own_route(
     is_secure: bool,
 ) -> Option<HttpResponse> {
     let origin = head.headers.get(ORIGIN)?;
-    let is_allowed = http.cors != Cors::Unset && allowed_origin(http, &head.headers).is_some()
+    let is_allowed = allowed_origin(http, &head.headers).is_some()
         || instar_console::is_same_origin(head, is_secure, &http.console.host_names);
     if is_allowed { None } else { Some(not_listed(origin)) }
 }
@@ -90,7 +121,10 @@ fn not_listed(origin: &HeaderValue) -> HttpResponse {
 
 /// The value of `Access-Control-Allow-Origin`: `*`, or the request's origin if it is listed.
 pub(crate) fn allowed_origin(http: &HttpConfig, headers: &HeaderMap) -> Option<HeaderValue> {
-    let Cors::Listed(origins) = &http.cors else { return Some(HeaderValue::from_static("*")) };
+    let origins = match &http.cors {
+        Cors::Any => return Some(HeaderValue::from_static("*")),
+        Cors::Listed(origins) => origins,
+    };
     let origin = headers.get(ORIGIN)?;
     origins.iter().any(|listed| listed.as_bytes() == origin.as_bytes()).then(|| origin.clone())
 }
@@ -119,7 +153,7 @@ mod tests {
             listen_http_urls: Vec::new(),
             listen_metrics_urls: Vec::new(),
             gateway: true,
-            cors: if cors.is_empty() { Cors::Unset } else { Cors::Listed(owned(cors)) },
+            cors: Cors::Listed(owned(cors)),
             host_whitelist: owned(hosts),
             console: ConsoleConfig {
                 mode: ConsoleMode::Auto,
@@ -144,6 +178,6 @@ mod tests {
         let origin = |config: &HttpConfig, origin| allowed_origin(config, &headers(ORIGIN, origin));
         assert_eq!(origin(&listed, "http://a:1").unwrap(), "http://a:1");
         assert_eq!(origin(&listed, "http://b:1"), None);
-        assert_eq!(origin(&config(&[], &[]), "http://b:1").unwrap(), "*");
+        assert_eq!(origin(&config(&[], &[]), "http://b:1"), None);
     }
 }

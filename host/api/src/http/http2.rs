@@ -23,7 +23,7 @@ use crate::net::listener::Protocols;
 
 /// Whether a request on this connection is plain HTTP and not gRPC.
 pub(crate) fn is_plain_http<C>(client: &Client<C>, request: &Request<RecvStream>) -> bool {
-    match client.protocols {
+    match client.port.protocols {
         Protocols::Everything => !is_grpc(request),
         Protocols::GrpcOnly => false,
         Protocols::HttpOnly | Protocols::MetricsOnly => true,

@@ -4,6 +4,7 @@ use http::{HeaderValue, StatusCode};
 use instar_config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, PRODUCT_VERSION};
 use instar_metrics::Gauges;
 use instar_net::tls::CertificateFile;
+use proto::instar::v1::ModuleGauge;
 use serde_json::json;
 
 use super::response::{HttpResponse, error, reply};
@@ -33,7 +34,11 @@ pub(crate) async fn metrics<C: IdentityBackend + MetricsBackend>(
 async fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Gauges {
     let backend = &service.backend;
     // First, because it may wait.
-    let modules = backend.module_usage().await;
+    let mut modules = backend.module_usage().await;
+    if !service.settings.grpc.names_items {
+        let contents = modules.values_mut().filter_map(|usage| usage.contents.as_mut());
+        contents.for_each(|contents| keep_largest(&mut contents.gauges));
+    }
     let status = backend.status();
     let own = service.settings.member_id;
     let members = backend.members().into_iter().map(|member| member.id);
@@ -73,6 +78,13 @@ async fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Ga
     }
 }
 
+/// Keeps the largest value of each gauge, without its item. An item's name comes from stored data.
+fn keep_largest(gauges: &mut Vec<ModuleGauge>) {
+    gauges.sort_by(|one, other| one.name.cmp(&other.name).then(other.value.cmp(&one.value)));
+    gauges.dedup_by(|later, earlier| later.name == earlier.name);
+    gauges.iter_mut().for_each(|gauge| gauge.item.clear());
+}
+
 /// Go's `expvar`, without the variables of the Go runtime.
 pub(crate) fn vars<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> HttpResponse {
     let status = service.backend.status();
@@ -81,10 +93,8 @@ pub(crate) fn vars<C: IdentityBackend + MetricsBackend>(service: &Service<C>) ->
     let leader = status.raft_status.leader;
     let state = if leader == own { "StateLeader" } else { "StateFollower" };
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    let arguments: Vec<String> =
-        std::env::args_os().map(|it| it.to_string_lossy().into()).collect();
     let vars = json!({
-        "cmdline": arguments,
+        "cmdline": instar_config::without_secrets(std::env::args_os()),
         "file_descriptor_limit": limit.unwrap_or(u64::MAX),
         "raft.status": {
             "id": hex(own),

@@ -45,7 +45,7 @@ pub(crate) async fn call<C: ProcedureBackend>(
     request: Request<RequestBody>,
 ) -> HttpResponse {
     let ((head, body), account) = (request.into_parts(), Account::default());
-    let caller = Caller::of_http1(&head.headers, connection, &account);
+    let caller = Caller::of_http1(&head.headers, connection, &account).writing(true);
     let served = async {
         let (name, mut procedure) = target(path, &head.method)?;
         if let Some(id) = Query::parse(head.uri.query().unwrap_or_default()).first("request_id") {

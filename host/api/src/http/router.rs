@@ -6,13 +6,13 @@ use std::sync::Arc;
 use http::header::{ACCEPT, ALLOW};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode};
-use instar_config::{Cors, versions};
+use instar_config::versions;
 
 use super::body::RequestBody;
 use super::client::Client;
 use super::cors::{
-    add_cors, allowed_origin, check_host, check_no_origin, check_origin, check_own_route,
-    is_browser,
+    add_cors, allowed_origin, check_etcd_route, check_host, check_no_origin, check_own_route,
+    is_browser, needs_listed_host,
 };
 use super::health::{self, Check};
 use super::query::Query;
@@ -28,22 +28,18 @@ pub(crate) async fn serve<C: Backend>(
     mut request: Request<RequestBody>,
 ) -> Result<HttpResponse, Infallible> {
     let http = &client.service.settings.http;
-    let route_of = |path: &str| Route::find(path, client.protocols, http.gateway).0;
+    let route_of = |path: &str| Route::find(path, client.port.protocols, http.gateway).0;
     if let Some(decoded) = spelling::decoded(request.uri(), route_of) {
         *request.uri_mut() = decoded;
     }
     let uri = request.uri().clone();
-    let (route, rest) = Route::find(uri.path(), client.protocols, http.gateway);
+    let (route, rest) = Route::find(uri.path(), client.port.protocols, http.gateway);
     let (head, body) = request.into_parts();
     if let Some(rejection) = check(&client, route.guard(), &head) {
         return Ok(rejection);
     }
-    let has_cors = client.protocols != Protocols::MetricsOnly
-        && match route.guard() {
-            Guard::Etcd => true,
-            Guard::Instar => http.cors != Cors::Unset,
-            Guard::Console | Guard::NoPages => false,
-        };
+    let has_cors = client.port.protocols != Protocols::MetricsOnly
+        && matches!(route.guard(), Guard::Etcd | Guard::Instar);
     let origin = if has_cors { allowed_origin(http, &head.headers) } else { None };
     let mut reply = if has_cors && head.method == Method::OPTIONS {
         // A CORS preflight request.
@@ -63,15 +59,12 @@ pub(crate) async fn serve<C: Backend>(
 fn check<C>(client: &Client<C>, guard: Guard, head: &Parts) -> Option<HttpResponse> {
     let http = &client.service.settings.http;
     let headers = &head.headers;
-    // DNS rebinding cannot defeat TLS. Probes and scrapers may address a metrics port by any name,
-    // as in etcd.
-    let checks_host =
-        !client.is_secure && (client.protocols != Protocols::MetricsOnly || is_browser(headers));
+    let checks_host = needs_listed_host(client.port, client.is_secure, headers);
     let host = || if checks_host { check_host(http, headers) } else { None };
     match guard {
         Guard::Console => None,
         Guard::Instar => host().or_else(|| check_own_route(http, head, client.is_secure)),
-        Guard::Etcd => host().or_else(|| check_origin(http, &head.method, headers)),
+        Guard::Etcd => check_etcd_route(http, client.port, client.is_secure, head),
         Guard::NoPages => host().or_else(|| check_no_origin(headers)),
     }
 }

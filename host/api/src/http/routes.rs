@@ -32,7 +32,7 @@ pub(crate) enum Guard {
     Console,
     /// Pages of this listener's origin, and those that the operator has allowed with `--cors`.
     Instar,
-    /// As in etcd, all pages unless `--cors` lists some.
+    /// The same, but a port that is not on loopback may be reached by any name, and any page may send a GET.
     Etcd,
     NoPages,
 }

@@ -46,7 +46,7 @@ pub struct Port {
     pub protocols: Protocols,
     pub transport: Transport,
     /// False for a Unix socket: a browser reaches one only through a proxy, which may be public.
-    has_loopback_address: bool,
+    pub(crate) has_loopback_address: bool,
 }
 
 impl Port {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_apply::{Evaluation, Handle, LiveQuery, MachineDigest, ModuleQuery, Via, Wait};
+use instar_config::logging::shell_word;
 use instar_node::scheduler::Slot;
 use instar_runtime::{OUT_OF_FUEL, QueryError, Rejection};
 use proto::instar::log::host_command::Kind;
@@ -128,7 +129,7 @@ fn advice(
     if ![NOT_FOUND, INTERNAL, FAILED_PRECONDITION].contains(&rejection.code) {
         return Ok(None);
     }
-    let activate = format!("run `instarctl module activate {name}`");
+    let activate = format!("run `instarctl module activate {}`", shell_word(name));
     Ok(match (rejection.code, slot(shared, name)?) {
         (NOT_FOUND, None) if is_uploaded(shared, name)? => {
             Some(format!("it is uploaded but not active: {activate}"))

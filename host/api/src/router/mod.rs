@@ -2,6 +2,7 @@
 //! deadline. If the client disconnects, the call's future is dropped.
 
 mod send_away;
+mod withdrawal;
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -18,6 +19,8 @@ use http::{Method as HttpMethod, Request, StatusCode, request};
 use instar_metrics::Call;
 use instar_node::load::{Account, Stage};
 
+use self::withdrawal::unless_withdrawn;
+use super::access::CallAccess;
 use super::accounting::{self, Ended};
 use super::backend::{Backend, RequestError};
 use super::clients::ClientConnection;
@@ -72,7 +75,15 @@ pub(crate) async fn serve<C: Backend>(
 ) {
     let (head, body) = request.into_parts();
     let meter = service.calls.begin(service.thread, head.uri.path());
+    let path = head.uri.path();
+    let method = Method::find(path);
+    // A watcher needs a valid token even on an open stream, because it may watch other keys.
+    let access = method
+        .filter(|method| method.outlasts_its_check())
+        .map(|method| Arc::new(CallAccess::new(service.access.clone(), method != Method::Watch)));
+    let may_send = || access.as_ref().is_none_or(|it| it.check(&*service.backend).is_ok());
     let mut responder = Responder::new(response, &backlog, meter);
+    responder.guard(&may_send);
     let content_type = head.headers.get(CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
     let Some(subtype) = content_subtype(content_type) else {
         return responder
@@ -87,13 +98,15 @@ pub(crate) async fn serve<C: Backend>(
     };
     let started = Instant::now();
     let account = Account::default();
-    let path = head.uri.path();
-    let method = Method::find(path);
-    let caller = Caller::of(&head, &connection, &account).on(&backlog);
+    // A member with a full disk cannot catch up, and must still defragment.
+    let may_write = method.is_some_and(|it| it.may_write() && it != Method::Defragment);
+    let caller = Caller::of(&head, &connection, &account);
+    let caller = caller.on(&backlog).with_access(access.as_ref()).writing(may_write);
     let outcome = match method {
         None => Ok(Err(no_such_method(path))),
         Some(method) => {
-            let mut run = pin!(run(&service, method, caller, body, &mut responder, meter));
+            let run = pin!(run(&service, method, caller, body, &mut responder, meter));
+            let mut run = pin!(unless_withdrawn(&*service.backend, access.as_deref(), method, run));
             match deadline {
                 Some(deadline) => {
                     tokio::time::timeout(deadline, run.as_mut()).await.unwrap_or_else(|_| {
@@ -104,28 +117,42 @@ pub(crate) async fn serve<C: Backend>(
             }
         }
     };
-    let elapsed = started.elapsed();
+    record(&service, &head, caller, &responder, meter, started, &outcome);
+    match outcome {
+        Ok(result) => responder.finish(result),
+        Err(Disconnected) => responder.reset(),
+    }
+}
+
+/// Counts, traces and logs a call that has ended.
+fn record<C: Backend>(
+    service: &Service<C>,
+    head: &request::Parts,
+    caller: Caller<'_>,
+    responder: &Responder<'_>,
+    meter: Call<'_>,
+    started: Instant,
+    outcome: &Result<Result<(), Status>, Disconnected>,
+) {
+    let (path, elapsed) = (head.uri.path(), started.elapsed());
     let cancelled = Status::new(Code::Cancelled, "");
-    let took = account.without_waiting(elapsed);
+    let took = caller.account.without_waiting(elapsed);
     let error = outcome.as_ref().map_or(Some(&cancelled), |result| result.as_ref().err());
     let (code, message) = error.map_or((0, ""), |status| (status.code, &status.message));
     meter.handled(code, took);
     if let Some(spans) = &service.spans {
-        spans.record(&head, elapsed, code, message);
+        spans.record(head, elapsed, code, message);
     }
     // These streams record each of their requests.
-    if let Some(method) = method.filter(|it| !matches!(it, Method::Watch | Method::LeaseKeepAlive))
+    if let Some(method) =
+        Method::find(path).filter(|it| !matches!(it, Method::Watch | Method::LeaseKeepAlive))
     {
         let ended =
             Ended { method, path, error, sent_bytes: responder.sent_bytes(), started, took };
-        accounting::record(&service, caller, &ended);
+        accounting::record(service, caller, &ended);
         if meter.is_unary() || matches!(method, Method::ModuleCall | Method::ModuleQuery) {
-            accounting::warn_if_slow(&service, caller, &ended);
+            accounting::warn_if_slow(service, caller, &ended);
         }
-    }
-    match outcome {
-        Ok(result) => responder.finish(result),
-        Err(Disconnected) => responder.reset(),
     }
 }
 
@@ -427,6 +454,7 @@ async fn dispatch_rare<C: Backend>(
         | Method::LeaseRevoke
         | Method::LeaseTimeToLive
         | Method::LeaseLeases => lease::unary(service, method, caller, message).await,
+        Method::SignOut => auth::sign_out(service, caller, message).await,
         Method::Auth(method) => auth::unary(service, method, caller, message).await,
         _ => kv::unary_admin(service, method, caller, message).await,
     }

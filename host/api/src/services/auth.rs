@@ -10,11 +10,14 @@ use instar_env::thread::spawn_blocking;
 use instar_node::load::Stage;
 use prost::Message;
 use proto::etcdserverpb as pb;
+use proto::instar::log::{EndedToken, SignOut};
+use proto::instar::v1::{SignOutRequest, SignOutResponse};
 
 use super::checks::check_metadata;
 use super::kv;
 use crate::admission::Rate;
 use crate::auth::passwords;
+use crate::auth::tokens::Login;
 use crate::backend::{AuthBackend, RequestError};
 use crate::context::Service;
 use crate::grpc::decode::decode;
@@ -22,6 +25,10 @@ use crate::grpc::method::AuthMethod;
 use crate::grpc::status::{Code, Status};
 use crate::grpc::wire::{self, EtcdRequest, Frame};
 use crate::identity::{self, Caller};
+use crate::limits;
+
+/// The metadata with which a client announces that it may end its token by signing out.
+const MAY_SIGN_OUT: &str = "instar-may-sign-out";
 
 pub(crate) async fn unary<C: AuthBackend>(
     service: &Service<C>,
@@ -147,7 +154,31 @@ async fn authenticate<C: AuthBackend>(
     }
     // The token is bound to the record that was checked, so a concurrent change to the user
     // invalidates it.
-    let token = service.tokens.assign(&name, &user, identity::cluster(service)?)?;
+    let may_sign_out = caller.headers.get(MAY_SIGN_OUT).is_some_and(|value| value == "true");
+    let login = Login { name: &name, user: &user, may_sign_out };
+    let token = service.tokens.assign(login, identity::cluster(service)?)?;
     let response = pb::AuthenticateResponse { header: None, token };
     Ok(service.response(service.backend.revision(), &response))
+}
+
+/// Tokens.SignOut. While authentication is off, every token has already ended.
+pub(crate) async fn sign_out<C: AuthBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    decode::<SignOutRequest>(message)?;
+    check_metadata(service, caller, false)?;
+    service.backend.read_index().await?;
+    let principal = identity::require_authenticated(service, caller).await?;
+    if let Some(user) = principal.name() {
+        let message = "instar: the call has no token to end; a certificate cannot sign out";
+        let token = principal.token().ok_or_else(|| Status::new(Code::InvalidArgument, message))?;
+        let time_ms = service.backend.clock().time_ms;
+        let kept = token.lifetime.saturating_add(limits::SIGN_OUT_MARGIN);
+        let expired_ms = time_ms.saturating_add(kept.as_millis().try_into().unwrap_or(u64::MAX));
+        let token = Some(EndedToken { id: token.id.to_vec().into(), expired_ms });
+        service.backend.sign_out(SignOut { user: user.to_string(), token, time_ms }).await?;
+    }
+    Ok(service.response(service.backend.revision(), &SignOutResponse::default()))
 }

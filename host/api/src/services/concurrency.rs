@@ -35,7 +35,7 @@ use crate::{accounting, admission};
 /// etcd's TTL in seconds for a holder that provides no lease. That lease is never renewed.
 const SESSION_TTL_S: i64 = 60;
 
-/// A client inside the server that acts for a caller. It authenticates the caller again for each
+/// A client inside the server that acts for a caller. It identifies the caller again for each
 /// request, because a call may wait for a long time.
 pub(crate) struct LocalClient<'a, C> {
     pub(crate) service: &'a Service<C>,
@@ -177,7 +177,7 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
     ) -> Result<LocalWatch<'_, C>, Status> {
         let keys = KeyRange { key: request.key.clone(), range_end: request.range_end.clone() };
         let permitted = identity::require(self.service, self.caller, Right::Read(keys)).await;
-        admission::admit_watcher(self.caller, &permitted.map_err(unknown)?, &mut request)?;
+        admission::admit_watcher(&permitted.map_err(unknown)?, &mut request)?;
         let stream = self.service.backend.watches().open();
         stream.set_owner(self.caller.known_source().row(accounting::method_name(WATCH)));
         stream.create(&request);
@@ -211,8 +211,6 @@ impl<C: WatchBackend> LocalWatch<'_, C> {
             match self.stream.pop() {
                 None => self.stream.ready().await,
                 Some(WatchMessage::Events { revision, events, .. }) => {
-                    let LocalClient { service, caller } = self.client;
-                    service.clients.check_events(&*service.backend, caller.connection, revision)?;
                     return Ok(Some(ReceivedEvents { revision: revision as u64, events }));
                 }
                 Some(WatchMessage::Compacted { .. }) => return Ok(None),

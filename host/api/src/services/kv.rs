@@ -244,6 +244,12 @@ pub(crate) async fn range_stream<C: KvBackend>(
     };
     let first = read(service, caller, request, admission);
     let mut result = unless_disconnected(responder, pin!(first)).await?;
+    // Each query is checked. This lets the later ones outlast the token, and ends a stream that is not read.
+    if result.as_ref().is_ok_and(|response| response.next.is_some())
+        && let Err(status) = identity::require_authenticated(service, caller).await
+    {
+        return Ok(Err(status));
+    }
     // Later queries read at the same revision, which this member already has.
     let admission = Admission { route: Route::LocalRead, ..admission };
     loop {

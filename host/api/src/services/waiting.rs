@@ -31,6 +31,7 @@ use crate::context::Service;
 use crate::grpc::status::Status;
 use crate::identity::{self, Caller, Principal};
 use crate::limits::MODULE_TIMER_INTERVAL_MS;
+use crate::users;
 
 /// The shortest time after which a call is repeated although nothing has changed.
 const MIN_PAUSE: Duration = Duration::from_millis(MODULE_TIMER_INTERVAL_MS);
@@ -186,7 +187,7 @@ where
     /// Changes whenever users or roles do. 0 while authentication is off.
     fn auth_revision(&self) -> Result<u64, RequestError> {
         if self.service.backend.is_authentication_on()? {
-            Ok(identity::user(self.service, "")?.auth_revision)
+            users::auth_revision(&*self.service.backend)
         } else {
             Ok(0)
         }

@@ -1,5 +1,7 @@
 //! The Watch service: many watchers multiplexed on one stream.
 
+mod rights;
+
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +20,13 @@ use proto::instar::kv::KeyRange;
 use proto::instar::kv::auth_check::Right;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
+use self::rights::WatcherRights;
 use super::live::{self, LiveQueries};
 use super::{interruption, mount};
+use crate::access::{CallAccess, Generation};
 use crate::accounting::{self, Ended};
 use crate::admission;
 use crate::backend::{ProcedureBackend, RequestError, WatchBackend};
-use crate::clients::{ClientConnection, Clients};
 use crate::context::Service;
 use crate::grpc::call::Disconnected;
 use crate::grpc::decode::decode_streamed;
@@ -77,6 +80,7 @@ async fn serve_requests<C: WatchBackend + ProcedureBackend>(
     let mut wants_progress = false;
     let mut previous_values = PreviousValues::default();
     let mut recorded_bytes = 0;
+    let mut rights = WatcherRights::new(&*service.backend, caller, stream);
     loop {
         let has_room = responses.has_room();
         tokio::select! {
@@ -84,13 +88,21 @@ async fn serve_requests<C: WatchBackend + ProcedureBackend>(
             // wake-up, so the other branches do not starve.
             biased;
             () = stream.ready(), if has_room => {}
+            () = rights.changed() => {}
             room = responses.drive() => room?,
             request = requests.next(), if is_open && has_room && stream.has_room() => match request {
                 Ok(Some(message)) => match decode_streamed(&message) {
                     Ok(request) => {
                         // Boxed, because requests are rare on a watch stream.
-                        let handled = Box::pin(handle(service, caller, stream, live, request, message));
-                        responses.drive_until(handled).await?;
+                        let handled = Box::pin(async {
+                            // The events of a cancelled watcher could not be checked later.
+                            rights.check().await?;
+                            handle(service, caller, stream, live, request, message).await;
+                            Ok(())
+                        });
+                        if let Err(status) = responses.drive_until(handled).await? {
+                            return Ok(Err(status));
+                        }
                         if stream.wants_progress() != wants_progress {
                             wants_progress = !wants_progress;
                             progress_due.reset();
@@ -108,12 +120,11 @@ async fn serve_requests<C: WatchBackend + ProcedureBackend>(
         if !has_room {
             stream.set_unread(unread_bytes(responses));
         }
-        let last_event =
-            match send_queued(service, caller, stream, live, &mut previous_values, responses).await
-            {
-                Ok(last_event) => last_event,
-                Err(status) => return Ok(Err(status)),
-            };
+        let sent = send_queued(service, &mut rights, stream, live, &mut previous_values, responses);
+        let last_event = match sent.await {
+            Ok(last_event) => last_event,
+            Err(status) => return Ok(Err(status)),
+        };
         // This includes what the hub has sent directly since the last event that came here.
         if let Some(event) = last_event {
             let before = std::mem::replace(&mut recorded_bytes, responses.sent_bytes());
@@ -122,7 +133,7 @@ async fn serve_requests<C: WatchBackend + ProcedureBackend>(
         if !responses.has_room() {
             stream.set_unread(unread_bytes(responses));
         } else if let Some(sender) = responses.direct_sender() {
-            stream.set_shortcut(Box::new(Direct::new(service, caller, sender)));
+            stream.set_shortcut(Box::new(Direct::new(service, rights.checked(), sender)));
         }
     }
 }
@@ -142,16 +153,16 @@ fn record_events<C: ProcedureBackend>(
 /// Sends the stream's messages while the client has room. Returns the last event among them.
 async fn send_queued<C: WatchBackend + ProcedureBackend>(
     service: &Service<C>,
-    caller: Caller<'_>,
+    rights: &mut WatcherRights<'_, C>,
     stream: &WatchStream<'_>,
     live: &LiveQueries<'_, C>,
     previous_values: &mut PreviousValues,
     responses: &mut Responses<'_, '_>,
 ) -> Result<Option<Arc<WatchEvent>>, Status> {
     let mut last_event = None;
-    while responses.has_room()
-        && let Some(message) = stream.pop()
-    {
+    loop {
+        rights.check().await?;
+        let Some(message) = responses.has_room().then(|| stream.pop()).flatten() else { break };
         let mut previous = Vec::new();
         if let WatchMessage::Compacted { id, .. } = message {
             stream.release_compacted(id);
@@ -159,8 +170,7 @@ async fn send_queued<C: WatchBackend + ProcedureBackend>(
         if let WatchMessage::Mounted { watcher, key } = &message {
             live.convert(*watcher, key.clone());
         }
-        if let WatchMessage::Events { events, prev_kv, revision, .. } = &message {
-            service.clients.check_events(&*service.backend, caller.connection, *revision)?;
+        if let WatchMessage::Events { events, prev_kv, .. } = &message {
             last_event = events.last().cloned();
             if *prev_kv {
                 previous =
@@ -182,17 +192,17 @@ struct Direct<C> {
     backend: Arc<C>,
     /// The revision and the term are set per message.
     header: ResponseHeader,
-    /// `None` if the stream's watchers have no user.
-    owner: Option<(Arc<Clients>, Arc<ClientConnection>)>,
+    /// The stream's access, and the generation at which its watchers were checked.
+    checked: (Arc<CallAccess>, Generation),
 }
 
 impl<C: WatchBackend> Direct<C> {
-    fn new(service: &Service<C>, caller: Caller<'_>, sender: DirectSender) -> Self {
-        let owner = caller
-            .connection
-            .has_users()
-            .then(|| (service.clients.clone(), caller.connection.clone()));
-        Direct { sender, backend: service.backend.clone(), header: service.header(0), owner }
+    fn new(
+        service: &Service<C>,
+        checked: (Arc<CallAccess>, Generation),
+        sender: DirectSender,
+    ) -> Self {
+        Direct { sender, backend: service.backend.clone(), header: service.header(0), checked }
     }
 }
 
@@ -202,9 +212,8 @@ impl<C: WatchBackend> Shortcut for Direct<C> {
         let WatchMessage::Events { id, revision, events, prev_kv, .. } = message else {
             return false;
         };
-        if let Some((clients, connection)) = &self.owner
-            && clients.check_events(&*self.backend, connection, *revision).is_err()
-        {
+        let (access, checked) = &self.checked;
+        if !access.check(&*self.backend).is_ok_and(|generation| generation == *checked) {
             return false;
         }
         // The stream's task makes several lookups, and finds out why one has failed.
@@ -321,12 +330,12 @@ async fn create<C: WatchBackend + ProcedureBackend>(
         stream.create(&request);
         return;
     }
-    let keys = KeyRange { key, range_end: request.range_end.clone() };
-    let checked =
-        identity::require(service, caller, Right::Read(keys)).await.and_then(|principal| {
-            admission::admit_watcher(caller, &principal, &mut request)?;
-            Ok(principal)
-        });
+    let right = Right::Read(KeyRange { key, range_end: request.range_end.clone() });
+    let checked = identity::require_for_watcher(service, caller, &right).await;
+    let checked = checked.and_then(|principal| {
+        admission::admit_watcher(&principal, &mut request)?;
+        Ok(principal)
+    });
     stream.set_owner(caller.known_source().row(accounting::method_name(WATCH)));
     // A module may have been mounted during the check.
     let error = match (checked, mount.or_else(|| live::mount_of(service, &request))) {
@@ -365,10 +374,10 @@ fn reason(status: &Status) -> &'static str {
     } else if *status == Status::from(RequestError::TooManyRequests) {
         "etcdserver: too many requests"
     } else {
-        if status.code != Code::PermissionDenied as u32 {
+        if !is(Code::PermissionDenied, "") && !is(Code::Unavailable, "the call has ended") {
             tracing::error!(error = status.message, "unexpected error code");
         }
-        "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
+        rights::DENIED
     }
 }
 

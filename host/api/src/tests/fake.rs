@@ -283,8 +283,20 @@ impl IdentityBackend for Fake {
         Ok(self.users.token_key())
     }
 
-    fn time_ms(&self) -> u64 {
-        0
+    fn clock(&self) -> instar_raft::clock::ClockReading {
+        Default::default()
+    }
+
+    fn latest_index(&self) -> u64 {
+        self.users.are_on().into()
+    }
+
+    fn sign_out_count(&self) -> Result<u64, RequestError> {
+        Ok(0)
+    }
+
+    fn ended_tokens(&self, _: &str) -> Result<Vec<proto::instar::log::EndedToken>, RequestError> {
+        Ok(Vec::new())
     }
 
     async fn previous_machine(&self) -> Result<Option<Standby>, RequestError> {
@@ -417,6 +429,10 @@ impl LeaseBackend for Fake {
 }
 
 impl AuthBackend for Fake {
+    async fn sign_out(&self, _: proto::instar::log::SignOut) -> Result<(), RequestError> {
+        Err(RequestError::NoLeader)
+    }
+
     async fn make_token_key(&self) -> Result<(), RequestError> {
         self.users.make_token_key();
         Ok(())
@@ -561,10 +577,6 @@ impl ProcedureBackend for Fake {
         _: Slot,
     ) -> Result<Evaluation, RequestError> {
         unsupported()
-    }
-
-    fn latest_index(&self) -> u64 {
-        0
     }
 
     async fn would_wait(

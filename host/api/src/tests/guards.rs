@@ -71,7 +71,7 @@ fn decision(route: Route, has_gateway: bool) -> (&'static [Role], Guard, &'stati
 /// Instar's own methods, and whether each always needs `--machine-upgrades` on a public address. The two
 /// rollbacks and `Machine/Finalise` need it unless they concern what an upgrade has activated. That depends
 /// on the state, so the end-to-end cases `self_upgrade::` check it.
-const METHODS: [(&str, bool); 42] = [
+const METHODS: [(&str, bool); 43] = [
     ("Browse/Level", false),
     ("Browse/Measure", false),
     ("Browse/Search", false),
@@ -115,6 +115,7 @@ const METHODS: [(&str, bool); 42] = [
     ("Module/Statistics", false),
     ("Tenants/Change", false),
     ("Tenants/List", false),
+    ("Tokens/SignOut", false),
     ("Upgrade/Finalise", false),
     ("Upgrade/Status", false),
 ];
@@ -133,14 +134,12 @@ enum Page {
 
 fn is_allowed(guard: Guard, page: Page, cors: &Cors) -> bool {
     let by_flag = match cors {
-        Cors::Unset => false,
         Cors::Any => true,
-        Cors::Listed(_) => page == Page::Listed,
+        Cors::Listed(origins) => page == Page::Listed && !origins.is_empty(),
     };
     match guard {
         Guard::Console => page == Page::Own,
-        Guard::Instar => page == Page::Own || by_flag,
-        Guard::Etcd => *cors == Cors::Unset || by_flag,
+        Guard::Instar | Guard::Etcd => page == Page::Own || by_flag,
         Guard::NoPages => false,
     }
 }

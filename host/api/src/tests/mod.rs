@@ -52,7 +52,7 @@ pub(super) const SETTINGS: Settings = Settings {
         listen_http_urls: Vec::new(),
         listen_metrics_urls: Vec::new(),
         gateway: true,
-        cors: Cors::Unset,
+        cors: Cors::Listed(Vec::new()),
         host_whitelist: Vec::new(),
         console: ConsoleConfig {
             mode: ConsoleMode::Auto,
@@ -67,6 +67,7 @@ pub(super) const SETTINGS: Settings = Settings {
         keepalive_timeout: Duration::from_secs(20),
         extensive_metrics: true,
         names_tenants: false,
+        names_items: false,
         warning_duration: Duration::from_millis(300),
         request_log: None,
         watch_progress_notify_interval: Duration::from_secs(600),

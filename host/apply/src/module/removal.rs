@@ -11,6 +11,7 @@
 
 use std::ops::ControlFlow;
 
+use instar_config::logging::shell_word;
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, StorageError, Tables};
 use proto::after_prefix;
@@ -32,8 +33,12 @@ pub(crate) fn begin(remove: &pb::RemoveModule, overlay: &mut Overlay) -> Result<
     let name = &remove.name;
     let slot = match module_slots(overlay)?.into_iter().find(|slot| slot.name == *name) {
         Some(slot) if slot.enabled => {
+            let rules =
+                crate::machine::environment::of(&crate::host_table::slots(overlay)?).rules();
+            // Where the digest covers the text, the text cannot change.
+            let word = if rules.has_stable_codes { shell_word(name) } else { name.clone() };
             let message = format!(
-                "the module {name:?} is active; disable it first: `instarctl module disable {name}`"
+                "the module {name:?} is active; disable it first: `instarctl module disable {word}`"
             );
             return Err(reject(FAILED_PRECONDITION, message).into());
         }

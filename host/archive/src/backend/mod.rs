@@ -79,8 +79,11 @@ fn open_with(
     let (objects, root, place): (Box<dyn ObjectStore>, _, _) = match url {
         ArchiveUrl::Directory(path) => {
             let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
-            let files = LocalFileSystem::new().with_fsync(true);
-            (Box::new(files), Path::from_absolute_path(&path), Place::Directory(path))
+            (
+                Box::new(LocalFileSystem::new().with_fsync(true)),
+                Path::from_absolute_path(&path),
+                Place::Directory(path),
+            )
         }
         ArchiveUrl::S3 { bucket, prefix } => {
             let bucket = bucket::open(bucket, instance_credentials, retry, silence)?;
@@ -201,10 +204,10 @@ impl Store for Backend {
     }
 
     fn put(&self, object: &Object, content: &File) -> Result<(), StoreError> {
-        let size = content.metadata()?.len();
         if let Place::Directory(root) = &self.place {
-            directory::prepare(root, size)?;
+            return directory::put(root, object, content);
         }
+        let size = content.metadata()?.len();
         self.runtime.block_on(self.upload(&self.path(&object.to_string()), content, size))
     }
 

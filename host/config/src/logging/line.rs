@@ -121,6 +121,20 @@ impl Visit for Line {
     }
 }
 
+/// Whether a character could control a terminal, break a line or reorder it.
+pub fn controls_terminal(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Untrusted text as one word of a command that a user is told to paste. Control characters become
+/// escapes first, because quotes do not stop an interactive shell from acting on them.
+pub fn shell_word(text: &str) -> String {
+    match shlex::try_quote(&one_line(text)) {
+        Ok(word) => word.into_owned(),
+        Err(error) => unreachable!("a zero byte has been escaped: {error}"),
+    }
+}
+
 /// Escapes the characters in untrusted text that could break a line or control a terminal.
 pub fn one_line(text: &str) -> String {
     escaped(text, |character, line| line.extend(character.escape_default()))
@@ -133,10 +147,9 @@ pub fn printable(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
-            let is_layout = matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
             match character {
                 '\\' => text.push_str("\\\\"),
-                _ if character.is_control() || is_layout => {
+                _ if controls_terminal(character) => {
                     text.push_str(&escape(character.encode_utf8(&mut [0; 4]).as_bytes()));
                 }
                 _ => text.push(character),
@@ -157,9 +170,7 @@ fn quoted(text: &str) -> String {
 fn escaped(text: &str, escape: impl Fn(char, &mut String)) -> String {
     let mut line = String::with_capacity(text.len());
     for character in text.chars() {
-        // Unicode's line and paragraph separators are not control characters, but many readers
-        // split lines at them.
-        if character.is_control() || matches!(character, '\u{2028}' | '\u{2029}') {
+        if controls_terminal(character) {
             escape(character, &mut line)
         } else {
             line.push(character)
@@ -197,6 +208,16 @@ pub(super) fn timestamp(now: OffsetDateTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn shell_word_is_one_word_that_runs_nothing() {
+        assert_eq!(shell_word("queue-2"), "queue-2");
+        for text in ["$(exit 1)", "a b", "`exit 1`", "it's", "\"\\!", "*", "", "a\nb\0"] {
+            let command = format!("printf '[%s]' {}", shell_word(text));
+            let run = std::process::Command::new("sh").args(["-c", &command]).output().unwrap();
+            assert_eq!(run.stdout, format!("[{}]", one_line(text)).as_bytes(), "{command}");
+        }
+    }
 
     #[test]
     fn printable_escapes_what_could_mislead() {

@@ -25,7 +25,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber, info, warn};
 
 use crate::{Config, LogConfig, LogFormat, LogLevel, Notice};
-pub use line::{one_line, printable};
+pub use line::{controls_terminal, one_line, printable, shell_word};
 pub use rotation::RotatingFile;
 pub use writer::Flusher;
 use writer::Writer;
@@ -111,9 +111,9 @@ fn log_notice(notice: &Notice) {
         }
         Notice::File { path } => info!(
             path,
-            "loaded server configuration, other configuration command line flags and environment variables will \
-                 be ignored if provided"
+            "loaded server configuration; of the other flags and environment variables, only Instar's own apply"
         ),
+        Notice::Unsafe { problem } => warn!(problem, "starting despite an unsafe setting"),
         Notice::EmptyFile => {
             warn!("the configuration file is empty; all settings have their defaults")
         }

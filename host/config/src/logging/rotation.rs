@@ -3,8 +3,9 @@
 //!
 //! No line is lost: if rotation fails, the file keeps growing.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
@@ -13,6 +14,8 @@ use flate2::write::GzEncoder;
 use time::{Duration, OffsetDateTime};
 
 use crate::LogRotation;
+
+const PRIVATE: u32 = 0o600;
 
 /// The format of the timestamp in a rotated file's name. It sorts chronologically as text.
 const TIME_SHAPE: &str = "0000-00-00T00-00-00.000";
@@ -83,8 +86,19 @@ impl Write for RotatingFile {
     }
 }
 
-fn append_to(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).open(path)
+/// Opens a log, which can hold keys, with mode 0600. If an existing file is open only to its group, that is
+/// the operator's choice.
+pub(super) fn append_to(path: &Path) -> io::Result<File> {
+    let file = OpenOptions::new().create(true).append(true).mode(PRIVATE).open(path)?;
+    // A link such as /dev/stdout leads to a file that someone else has chosen.
+    let metadata = fs::symlink_metadata(path)?;
+    if metadata.is_file()
+        && metadata.mode() & 0o007 != 0
+        && let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE))
+    {
+        eprintln!("warning: other users can read {}: {error}", path.display());
+    }
+    Ok(file)
 }
 
 /// The rotated files of one log: in its directory, with its stem and extension.
@@ -149,7 +163,9 @@ impl Backups {
 fn compress(path: &Path) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(COMPRESSED);
-    let mut compressed = GzEncoder::new(File::create(name)?, Compression::default());
+    let file =
+        OpenOptions::new().create(true).write(true).truncate(true).mode(PRIVATE).open(name)?;
+    let mut compressed = GzEncoder::new(file, Compression::default());
     io::copy(&mut File::open(path)?, &mut compressed)?;
     compressed.finish()?.sync_all()?;
     fs::remove_file(path)

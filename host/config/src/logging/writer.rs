@@ -1,6 +1,5 @@
 //! The threads that write the log. Each output has its own, so that a stalled one stops no other.
 
-use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
@@ -94,8 +93,7 @@ fn open(
             Box::new(RotatingFile::open(path, rotation).map_err(failed(path))?)
         }
         (LogOutput::File(path), None) => {
-            let file = OpenOptions::new().create(true).append(true).open(path);
-            Box::new(file.map_err(failed(path))?)
+            Box::new(super::rotation::append_to(path).map_err(failed(path))?)
         }
     })
 }

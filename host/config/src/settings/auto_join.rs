@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{ConfigError, FlagValues, boolean, parse_duration, text};
+use super::{ConfigError, FlagValues, Url, boolean, parse_duration, path, text, urls};
 
 const REPLACE_ONLY: &str = "auto-join-replace-only";
 const REPLICA: &str = "auto-join-replica";
@@ -20,6 +20,8 @@ pub struct AutoJoin {
     /// How long a member must be absent before this one, as leader, replaces it from another address.
     /// `None` forbids that.
     pub new_address_delay: Option<Duration>,
+    /// Whether every caller on this member's peer ports has a certificate from the operator's CA.
+    pub verifies_peers: bool,
 }
 
 impl AutoJoin {
@@ -42,6 +44,8 @@ impl AutoJoin {
             only_replaces: boolean(given, REPLACE_ONLY),
             is_replica: boolean(given, REPLICA),
             new_address_delay,
+            verifies_peers: path(given, "peer-trusted-ca-file").is_some()
+                && urls(given, "listen-peer-urls").iter().all(Url::is_secure),
         }))
     }
 }

@@ -1,6 +1,5 @@
 //! The discovery flags, an alternative to `--initial-cluster`.
 
-use std::fmt;
 use std::time::Duration;
 
 use super::error::ConfigError;
@@ -51,17 +50,10 @@ pub struct ClientTls {
     pub insecure_transport: bool,
 }
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credentials {
     pub user: String,
-    pub password: String,
-}
-
-/// Omits the password, because debug output may be logged.
-impl fmt::Debug for Credentials {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Credentials").field("user", &self.user).finish_non_exhaustive()
-    }
+    pub password: super::Secret,
 }
 
 impl Discovery {
@@ -143,6 +135,6 @@ fn credentials(given: &FlagValues) -> Result<Option<Credentials>, ConfigError> {
     if password.is_empty() {
         Err(ConfigError::NoDiscoveryPassword)
     } else {
-        Ok(Some(Credentials { user, password }))
+        Ok(Some(Credentials { user, password: password.into() }))
     }
 }

@@ -12,7 +12,6 @@ use super::value::Value;
 use super::{AuthToken, Config, ConfigError, flags};
 
 /// The flags that another process has from its arguments, its variables or its configuration file.
-#[derive(Debug)]
 pub struct OtherSettings {
     given: FlagValues,
     notices: Vec<Notice>,

@@ -199,6 +199,8 @@ pub enum ConfigError {
          certificate"
     )]
     NoCertificateToCheck { flag: &'static str, prefix: &'static str },
+    #[error("{0}")]
+    Unsafe(String),
     #[error("--{flag}: unexpected TLS version {version:?} (must be one of: TLS1.2, TLS1.3)")]
     TlsVersion { flag: &'static str, version: String },
     #[error("min version (TLS1.3) is greater than max version (TLS1.2)")]

@@ -7,6 +7,7 @@
 mod archive;
 mod deprecated;
 mod discovery;
+mod metrics;
 mod section;
 mod security;
 mod unused;
@@ -81,6 +82,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Flag> {
     [
         FLAGS,
         upgrades::FLAGS,
+        metrics::FLAGS,
         discovery::FLAGS,
         security::FLAGS,
         archive::FLAGS,
@@ -488,10 +490,9 @@ pub(super) static FLAGS: &[Flag] = &[
         "cors",
         Security,
         Origins,
-        "*",
-        "Comma-separated origins allowed for CORS: http://host:port or https://host:port. Empty \
-         or * allows any. The routes under /instar/ accept a foreign origin only if this flag is \
-         set, to that origin or to *.",
+        "",
+        "Comma-separated origins of other web pages that may call this member, such as \
+         https://host or http://host:port, or * for any.",
     ),
     flag(
         "host-whitelist",
@@ -499,8 +500,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Text,
         "*",
         "Comma-separated host names accepted in HTTP requests without TLS. Empty or * allows any. \
-         Whatever the value, the web console accepts only IP addresses, localhost, the hosts of \
-         --advertise-client-urls and the names listed here.",
+         Whatever the value, the web console, and a browser on a loopback port, may use only IP \
+         addresses, localhost, the hosts of --advertise-client-urls and the names listed here.",
     ),
     flag(
         "auth-token",
@@ -531,13 +532,6 @@ pub(super) static FLAGS: &[Flag] = &[
         Text,
         "basic",
         "Level of detail of the metrics. 'extensive' adds a latency histogram per gRPC method.",
-    ),
-    flag(
-        "metrics-tenant-names",
-        Monitoring,
-        Boolean,
-        "false",
-        "Name each tenant in the metrics, which need no token. Otherwise they show the fullest one.",
     ),
     flag(
         "listen-metrics-urls",
@@ -737,8 +731,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Program,
         Text,
         "",
-        "Path to a YAML or JSON file with flag names as keys. If set, all other flags and \
-         environment variables are ignored. A duration is a string such as '5s', or an integer of \
+        "Path to a YAML or JSON file with flag names as keys. If set, etcd's other flags and their \
+         variables are ignored, and Instar's own apply. A duration is a string such as '5s', or an integer of \
          nanoseconds.",
     ),
     flag(

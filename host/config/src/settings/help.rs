@@ -18,7 +18,7 @@ const USAGE: &str = "Usage:
     Show this help.
 
   instar --config-file
-    Path to a configuration file. If set, all other flags and variables are ignored.
+    Path to a configuration file. Beside it, only Instar's own flags and variables apply.
 
 Getting started:
 

@@ -7,6 +7,7 @@ mod archive;
 mod authentication;
 mod auto_compaction;
 mod auto_join;
+mod beside_file;
 mod caches;
 mod client_limits;
 mod cluster;
@@ -27,6 +28,7 @@ mod log_rotation;
 mod parse;
 mod placement;
 mod request_log;
+mod secret;
 mod security;
 mod sources;
 #[cfg(test)]
@@ -60,6 +62,7 @@ pub use log_rotation::LogRotation;
 pub use parse::Notice;
 pub use placement::Placement;
 pub use request_log::RequestLogConfig;
+pub use secret::{HIDDEN, Secret, without_secrets};
 pub use security::{
     AllowedNames, CIPHER_SUITES, CertificateFiles, NameKind, OwnCertificate, Security, SelfSigned,
     TlsProtocol, TlsVersion, TransportSecurity,
@@ -210,9 +213,8 @@ pub struct HttpConfig {
 /// The origins of web pages that `--cors` allows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cors {
-    /// etcd's routes allow any origin, and Instar's own routes no foreign one.
-    Unset,
     Any,
+    /// By default none.
     Listed(Vec<String>),
 }
 
@@ -227,6 +229,8 @@ pub struct GrpcConfig {
     pub extensive_metrics: bool,
     /// Whether the metrics have a series for each tenant.
     pub names_tenants: bool,
+    /// Whether they have one for each item of a module's gauge.
+    pub names_items: bool,
     /// A unary request that takes longer is logged.
     pub warning_duration: Duration,
     /// `None` disables it.
@@ -313,10 +317,16 @@ impl Config {
     }
 
     fn of_server(mut given: FlagValues, mut notices: Vec<Notice>) -> Result<Config, ConfigError> {
+        ephemeral::imply(&mut given)?;
+        let has_data = has_data(&data_dir(&given), path(&given, "wal-dir").as_deref());
+        let check = |given: &FlagValues| Config::check(given, Vec::new()).map(drop);
+        beside_file::apply(&mut given, has_data, check, &mut notices);
         notices.extend(given.without_effect());
         notices.extend(duration_as_revisions(&given));
-        ephemeral::imply(&mut given)?;
         let config = Config::check(&given, notices)?;
+        if !has_data && let Some(problem) = config.unsafe_settings().next() {
+            return Err(ConfigError::Unsafe(problem.to_owned()));
+        }
         match config.check_peer_urls() {
             // The server waits for the name, and can log that.
             Ok(()) | Err(ConfigError::Unresolved(_)) => Ok(config),
@@ -419,6 +429,14 @@ impl Config {
         })
     }
 
+    /// The reasons for which this member would not have started without its data.
+    pub fn unsafe_settings(&self) -> impl Iterator<Item = &str> {
+        self.notices.iter().filter_map(|notice| match notice {
+            Notice::Unsafe { problem } => Some(problem.as_str()),
+            _ => None,
+        })
+    }
+
     pub fn election_timeout(&self) -> Duration {
         Duration::from_millis(self.election_timeout_ms.into())
     }
@@ -454,14 +472,9 @@ fn http_config(given: &FlagValues) -> Result<HttpConfig, ConfigError> {
             names.into_iter().map(str::to_owned).collect()
         }
     };
-    let cors = match list("cors") {
-        // etcd's sample configuration file has the key with an empty value.
-        _ if !given.is_set("cors") || text(given, "cors").split(',').all(str::is_empty) => {
-            Cors::Unset
-        }
-        origins if origins.is_empty() => Cors::Any,
-        origins => Cors::Listed(origins),
-    };
+    let is_any = text(given, "cors").split(',').any(|origin| origin == "*");
+    let origins = list("cors").iter().map(|origin| url::origin_as_sent(origin)).collect();
+    let cors = if is_any { Cors::Any } else { Cors::Listed(origins) };
     Ok(HttpConfig {
         listen_http_urls: bindable(given, "listen-client-http-urls")?,
         listen_metrics_urls: bindable(given, "listen-metrics-urls")?,
@@ -491,6 +504,7 @@ fn grpc_config(given: &FlagValues) -> Result<GrpcConfig, ConfigError> {
         keepalive_timeout: or("grpc-keepalive-timeout", 20),
         extensive_metrics: text(given, "metrics") == "extensive",
         names_tenants: boolean(given, "metrics-tenant-names"),
+        names_items: boolean(given, "metrics-item-names"),
         warning_duration: duration(given, "warning-unary-request-duration"),
         request_log: RequestLogConfig::read(given)?,
         watch_progress_notify_interval: or("watch-progress-notify-interval", 600)

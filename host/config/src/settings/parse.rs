@@ -13,14 +13,17 @@ use std::time::Duration;
 
 use super::error::ConfigError;
 use super::flags::{self, Effect, Flag};
+use super::secret::{HIDDEN, SECRET_FLAGS};
 use super::url::Url;
 use super::value::{Kind, Value};
 
 /// The explicitly set values, by flag name.
-#[derive(Debug)]
+#[derive(Clone)]
 pub(super) struct FlagValues {
     values: BTreeMap<&'static str, Value>,
     from_file: bool,
+    /// Instar's own flags that were given beside a file. `beside_file` adds them to `values`.
+    pub(super) beside_file: BTreeMap<&'static str, Value>,
 }
 
 /// A message about the configuration, to be logged once logging is set up.
@@ -41,8 +44,10 @@ pub enum Notice {
     SkippedCipherSuites { suites: String },
     /// An obsolete etcd 2 flag.
     Ignored { flag: String },
-    /// A configuration file replaces all flags and variables.
+    /// A configuration file replaces etcd's flags and their variables.
     File { path: String },
+    /// A reason to refuse a member without data. A member with data starts, and `doctor` fails.
+    Unsafe { problem: String },
     /// A configuration file without any key.
     EmptyFile,
     /// A syntax error after the file's first YAML document, which is all that etcd reads.
@@ -69,13 +74,10 @@ const TOLERATED: [&str; 3] = ["ETCD_VERIFY", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERS
 /// etcd subcommands that Instar does not have.
 const PROXIES: [&str; 2] = ["gateway", "grpc-proxy"];
 
-/// Flags whose values are never logged.
-const SECRETS: [&str; 4] = ["discovery", "discovery-password", "discovery-proxy", "discovery-user"];
-
 impl FlagValues {
     /// Creates an empty set for a configuration file to fill.
     pub(super) fn from_file() -> FlagValues {
-        FlagValues { values: BTreeMap::new(), from_file: true }
+        FlagValues { values: BTreeMap::new(), from_file: true, beside_file: BTreeMap::new() }
     }
 
     pub(super) fn is_from_file(&self) -> bool {
@@ -84,6 +86,10 @@ impl FlagValues {
 
     pub(super) fn set(&mut self, flag: &'static Flag, value: Value) {
         self.values.insert(flag.name, value);
+    }
+
+    pub(super) fn replace(&mut self, name: &'static str, value: Value) {
+        self.values.insert(name, value);
     }
 
     /// Sets a flag unless it is set already. Returns whether it did.
@@ -112,12 +118,12 @@ impl FlagValues {
         self.values.contains_key(name)
     }
 
-    /// Returns a notice for each flag that was set but has no effect.
     /// The flags that are set.
     pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
         self.values.keys().copied()
     }
 
+    /// Returns a notice for each flag that was set but has no effect.
     pub(super) fn without_effect(&self) -> impl Iterator<Item = Notice> {
         let given = self.values.keys().filter_map(|name| flags::find(name));
         given.filter_map(|flag| match flag.effect {
@@ -136,7 +142,7 @@ impl FlagValues {
 pub(super) fn arguments(
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<(FlagValues, Vec<Notice>), ConfigError> {
-    let mut given = FlagValues { values: BTreeMap::new(), from_file: false };
+    let mut given = FlagValues { from_file: false, ..FlagValues::from_file() };
     let mut notices = Vec::new();
     let mut rest = arguments.into_iter();
     while let Some(argument) = rest.next() {
@@ -244,8 +250,8 @@ pub(super) fn environment(
                     reason: reason.to_string(),
                 })?;
                 from_environment.push((flag.name, parsed));
-                let is_secret = SECRETS.contains(&flag.name);
-                let value = if is_secret { "(not shown)".to_owned() } else { value };
+                let is_secret = SECRET_FLAGS.contains(&flag.name);
+                let value = if is_secret { HIDDEN.to_owned() } else { value };
                 notices.push(Notice::Used { variable, value });
             }
             None => notices.push(Notice::Unrecognized { variable }),

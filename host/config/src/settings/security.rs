@@ -230,7 +230,7 @@ impl Security {
     }
 
     /// Warns about plaintext URLs on a side that has a certificate, as etcd does, or a list of
-    /// allowed names, and about skipped cipher suites.
+    /// allowed names, about client certificates without a CA, and about skipped cipher suites.
     pub(super) fn notices(&self, listen_urls: &ListenUrls<'_>) -> Vec<Notice> {
         let sides = [
             ("client", &self.clients, &listen_urls.clients),
@@ -238,6 +238,14 @@ impl Security {
         ];
         let mut notices = Vec::new();
         for (side, security, urls) in sides {
+            if security.authenticates_clients && security.trusted_ca_file.is_none() {
+                let prefix = if side == "peer" { "peer-" } else { "" };
+                let problem = format!(
+                    "--{prefix}client-cert-auth without --{prefix}trusted-ca-file accepts a \
+                     certificate from any of the system's CAs: name your CA in that flag"
+                );
+                notices.push(Notice::Unsafe { problem });
+            }
             for url in urls.iter().filter(|url| !url.is_secure()).map(ToString::to_string) {
                 if security.certificate != OwnCertificate::None {
                     notices.push(Notice::Insecure { side, url: url.clone() });

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::ConfigError;
 use super::parse::{self, FlagValues, Notice, boolean, path, text};
-use super::{Invocation, deprecated, file, help};
+use super::{Invocation, beside_file, deprecated, file, help};
 
 /// Returns the path under which this process finds a file that the settings name.
 pub type Locate<'a> = &'a dyn Fn(&Path) -> PathBuf;
@@ -30,7 +30,7 @@ pub(super) fn other_invocation(given: &FlagValues) -> Option<Invocation> {
     module.or_else(|| path(given, "test-machine").map(Invocation::TestMachine))
 }
 
-/// Adds the variables to the arguments, or replaces both with the configuration file.
+/// Adds the variables to the arguments, or combines both with the configuration file.
 pub(super) fn complete(
     mut given: FlagValues,
     mut notices: Vec<Notice>,
@@ -40,11 +40,13 @@ pub(super) fn complete(
     deprecated::check_arguments(&given)?;
     let environment: Vec<(OsString, OsString)> = environment.into_iter().collect();
     if let Some(path) = config_file(&given, &environment) {
-        // The file replaces all flags, and would make a throwaway server open real data.
+        // The file names the data directory, and would make a throwaway server open real data.
         if boolean(&given, "ephemeral") {
             return Err(ConfigError::NotEphemeral("config-file"));
         }
+        let beside = given;
         (given, notices) = file::read(&locate(path.as_ref()).to_string_lossy())?;
+        beside_file::read(&mut given, beside, environment, &mut notices);
     } else {
         notices.extend(parse::environment(&mut given, environment)?);
     }

@@ -1,5 +1,6 @@
 //! Tests of the command line, the environment, the configuration file and the help.
 
+mod beside_file;
 mod client_certificate;
 mod config_file;
 mod flags_page;
@@ -500,7 +501,7 @@ fn discovery_flags_parse() {
     assert_eq!((registry.token.as_str(), registry.endpoints.len()), ("t", 2));
     assert_eq!(registry.request_timeout, Duration::from_secs(5));
     assert!(registry.tls.insecure_transport && !registry.tls.skip_verify);
-    assert_eq!(registry.credentials.as_ref().expect("a user").password, "secret");
+    assert_eq!(registry.credentials.as_ref().expect("a user").password.expose(), "secret");
     assert!(!format!("{through_registry:?}").contains("secret"));
     // The discovery token replaces the cluster token, so the member ID differs.
     assert_ne!(through_registry.member_id, by_dns.member_id);
@@ -541,7 +542,7 @@ fn invalid_discovery_flags_are_rejected() {
 #[test]
 fn http_and_grpc_flags_parse() {
     let defaults = config(&[]);
-    assert!(defaults.http.gateway && defaults.http.cors == Cors::Unset);
+    assert!(defaults.http.gateway && defaults.http.cors == Cors::Listed(Vec::new()));
     assert!(defaults.http.host_whitelist.is_empty() && defaults.http.listen_http_urls.is_empty());
     assert_eq!(defaults.grpc.keepalive_min_time, Duration::from_secs(5));
     assert_eq!(defaults.grpc.keepalive_interval, Duration::from_secs(7_200));
@@ -555,8 +556,11 @@ fn http_and_grpc_flags_parse() {
         "--listen-metrics-urls=http://127.0.0.1:1,unix://m.sock",
     ]);
     assert_eq!(given.http.cors, Cors::Listed(vec!["https://a:1".into(), "http://b:2".into()]));
-    assert_eq!(config(&["--cors="]).http.cors, Cors::Unset);
+    assert_eq!(config(&["--cors="]).http.cors, Cors::Listed(Vec::new()));
     assert_eq!(config(&["--cors=*"]).http.cors, Cors::Any);
+    let sent = ["https://a", "https://b", "http://c", "http://d:443"].map(str::to_owned);
+    let listed = config(&["--cors=https://a,https://B:443,http://c:80,http://d:443"]);
+    assert_eq!(listed.http.cors, Cors::Listed(sent.into()));
     assert_eq!(given.http.host_whitelist, ["a", "b"]);
     assert!(!given.http.gateway && given.grpc.extensive_metrics);
     assert_eq!(given.grpc.keepalive_min_time, Duration::from_secs(300));
@@ -637,7 +641,7 @@ fn tls_flags_parse() {
     assert_eq!(peers.certificate, OwnCertificate::SelfSigned(made));
     assert!(!peers.authenticates_clients && peers.checks_addresses);
     let text = "peer-transport-security: {cert-file: c, key-file: k, allowed-cn: [a]}\ntls-max-version: TLS1.2\n\
-                client-transport-security: {cert-file: c, key-file: k, client-cert-auth: true, allowed-cn: [b]}";
+                client-transport-security: {cert-file: c, key-file: k, trusted-ca-file: a, allowed-cn: [b]}";
     let Ok(Invocation::Serve(config)) = from_file(text) else { panic!("{:?}", from_file(text)) };
     let named = |name: &str| AllowedNames::CommonNames(vec![name.to_owned()]);
     assert_eq!(config.security.peers.allowed_names, named("a"));

@@ -225,7 +225,18 @@ pub(super) fn check_origins(text: &str) -> Result<(), UrlError> {
     if text.is_empty() || text == "*" {
         return Ok(());
     }
-    text.split(',').try_for_each(|origin| Url::parse(origin).map(drop))
+    let check = |origin: &str| {
+        // Unlike other URLs, an origin needs no port.
+        Url::parse(origin).or_else(|error| Url::parse(&format!("{origin}:1")).map_err(|_| error))
+    };
+    text.split(',').try_for_each(|origin| check(origin).map(drop))
+}
+
+/// An origin as browsers send it: in lower case, and without the scheme's default port.
+pub(super) fn origin_as_sent(origin: &str) -> String {
+    let origin = origin.to_ascii_lowercase();
+    let default_port = if origin.starts_with("https:") { ":443" } else { ":80" };
+    origin.strip_suffix(default_port).unwrap_or(&origin).to_owned()
 }
 
 /// URLs separated by commas, for messages.

@@ -279,7 +279,8 @@ impl Service {
         let request_timeout = registry.request_timeout;
         let mut service = Self { channel, request_timeout, auth_token: None };
         if let Some(credentials) = &registry.credentials {
-            let (name, password) = (credentials.user.clone(), credentials.password.clone());
+            let (name, password) =
+                (credentials.user.clone(), credentials.password.expose().to_owned());
             let request = service.request(pb::AuthenticateRequest { name, password });
             let mut client = AuthClient::new(service.channel.clone());
             let response =

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Once, Weak};
 
 use instar_config::{
     AllowedNames, CertificateFiles, NameKind, OwnCertificate, TlsVersion, TransportSecurity,
@@ -15,13 +15,14 @@ use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
 
 use super::names::{Rules, check_address, name_of};
 use super::protocol::SUPPORTED;
 use super::reload::Watched;
+use super::revocation::{Revocation, Revoked};
+use super::stream::Secured;
 use super::trusted::{self, Purpose};
 use super::{Authorities, CertificateError, ServerStream, files, protocol, self_signed};
 use crate::limits;
@@ -35,6 +36,10 @@ pub struct Acceptor {
     checks_addresses: bool,
     user_names: Vec<NameKind>,
     allowed_names: AllowedNames,
+    /// `None` without a revocation list.
+    revoked: Option<Revoked>,
+    /// Starts the task that reloads the list.
+    reloading: Once,
 }
 
 impl Acceptor {
@@ -57,8 +62,10 @@ impl Acceptor {
         let (checks_addresses, user_names) =
             (security.checks_addresses, security.user_names.clone());
         let allowed_names = security.allowed_names.clone();
-        let security = security.clone();
-        let config = Watched::new(files, move || server_config(&security, &own).map(Arc::new));
+        let revoked = security.crl_file.is_some().then(Revoked::default);
+        let (security, published) = (security.clone(), revoked.clone());
+        let build = move || server_config(&security, &own, published.as_ref()).map(Arc::new);
+        let config = Watched::new(files, build);
         config.current()?;
         Ok(Some(Arc::new(Acceptor {
             config,
@@ -66,23 +73,28 @@ impl Acceptor {
             checks_addresses,
             user_names,
             allowed_names,
+            revoked,
+            reloading: Once::new(),
         })))
     }
 
     /// The user that the client's certificate names, if it presented one.
     pub fn user_name<S>(&self, stream: &ServerStream<S>) -> Option<String> {
         let ServerStream::Secured(stream) = stream else { return None };
-        let certificate = stream.get_ref().1.peer_certificates()?.first()?;
+        let certificate = stream.tls.get_ref().1.peer_certificates()?.first()?;
         name_of(certificate, &self.user_names, &self.allowed_names)
     }
 
     /// Performs the handshake with a connection from `remote`. On failure, logs the error and
     /// returns `None`.
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
-        &self,
+        self: &Arc<Self>,
         stream: S,
         remote: Option<SocketAddr>,
     ) -> Option<ServerStream<S>> {
+        if self.revoked.is_some() {
+            self.reloading.call_once(|| drop(tokio::spawn(reload_regularly(Arc::downgrade(self)))));
+        }
         let error = match self.handshake(stream, remote).await {
             Ok(stream) => return Some(ServerStream::Secured(stream)),
             Err(error) => error,
@@ -102,11 +114,15 @@ impl Acceptor {
         &self,
         stream: S,
         remote: Option<SocketAddr>,
-    ) -> io::Result<Box<TlsStream<S>>> {
+    ) -> io::Result<Box<Secured<S>>> {
         let config = self.config.current().map_err(io::Error::other)?;
         let handshake = timeout(limits::TLS_HANDSHAKE, TlsAcceptor::from(config).accept(stream));
-        let stream = Box::new(handshake.await??);
-        let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let tls = handshake.await??;
+        let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
+        let revocation =
+            self.revoked.as_ref().map_or(Revocation::Impossible, |it| Revocation::of(chain, it));
+        let stream = Box::new(Secured { tls, revocation });
+        let presented = stream.tls.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         if let (true, Some(presented), Some(remote)) = (self.checks_addresses, presented, remote) {
             // The certificate is trusted, so its lookups get the time that the resolver allows.
             check_address(presented, remote.ip().to_canonical()).await.map_err(io::Error::other)?;
@@ -115,9 +131,19 @@ impl Acceptor {
     }
 }
 
+/// A revocation must reach the open connections even if no new one makes the acceptor look at its files.
+async fn reload_regularly(acceptor: Weak<Acceptor>) {
+    // Once the files have been loaded, a failure to reload them is logged and not returned.
+    while acceptor.upgrade().is_some_and(|acceptor| acceptor.config.current().is_ok()) {
+        sleep(limits::REVOCATION_LIST_INTERVAL).await;
+    }
+}
+
+/// Publishes the revocation list in `revoked`.
 fn server_config(
     security: &TransportSecurity,
     own: &CertificateFiles,
+    revoked: Option<&Revoked>,
 ) -> Result<ServerConfig, CertificateError> {
     let provider = protocol::provider(&security.protocol);
     let identity = files::identity(own)?;
@@ -132,11 +158,11 @@ fn server_config(
         .with_protocol_versions(&protocol::versions(&security.protocol))?;
     let builder = if security.authenticates_clients {
         let authorities = files::authorities(security.trusted_ca_file.as_deref())?;
-        builder.with_client_cert_verifier(Arc::new(ClientVerifier {
-            subjects: authorities.subjects(),
-            authorities,
-            rules: Rules::read(security)?,
-        }))
+        let (subjects, rules) = (authorities.subjects(), Rules::read(security)?);
+        if let Some(revoked) = revoked {
+            revoked.send_replace(rules.revoked.clone());
+        }
+        builder.with_client_cert_verifier(Arc::new(ClientVerifier { authorities, subjects, rules }))
     } else {
         builder.with_no_client_auth()
     };

@@ -16,6 +16,7 @@ mod names;
 mod protocol;
 mod public_key;
 mod reload;
+mod revocation;
 mod self_check;
 mod self_signed;
 mod stream;

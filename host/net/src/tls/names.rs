@@ -19,7 +19,7 @@ use crate::dns;
 #[derive(Debug)]
 pub(super) struct Rules {
     allowed: AllowedNames,
-    revoked: BTreeSet<Vec<u8>>,
+    pub(super) revoked: BTreeSet<Vec<u8>>,
 }
 
 /// A reason to reject a certificate, for which rustls has no readable text.

@@ -7,11 +7,25 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 
+use super::revocation::Revocation;
+
 #[derive(Debug)]
 pub enum ServerStream<S> {
     Plain(S),
     /// Boxed, so that plaintext connections stay small.
-    Secured(Box<TlsStream<S>>),
+    Secured(Box<Secured<S>>),
+}
+
+#[derive(Debug)]
+pub struct Secured<S> {
+    pub(super) tls: TlsStream<S>,
+    pub(super) revocation: Revocation,
+}
+
+impl<S: Unpin> Secured<S> {
+    fn unless_revoked(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut TlsStream<S>>> {
+        self.revocation.check(cx).map(|()| Pin::new(&mut self.tls))
+    }
 }
 
 impl<S> ServerStream<S> {
@@ -28,7 +42,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ServerStream<S> {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             ServerStream::Plain(stream) => Pin::new(stream).poll_read(cx, buffer),
-            ServerStream::Secured(stream) => Pin::new(stream).poll_read(cx, buffer),
+            ServerStream::Secured(stream) => stream.unless_revoked(cx)?.poll_read(cx, buffer),
         }
     }
 }
@@ -41,7 +55,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ServerStream<S> {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             ServerStream::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
-            ServerStream::Secured(stream) => Pin::new(stream).poll_write(cx, bytes),
+            ServerStream::Secured(stream) => stream.unless_revoked(cx)?.poll_write(cx, bytes),
         }
     }
 
@@ -52,28 +66,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ServerStream<S> {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             ServerStream::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-            ServerStream::Secured(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            ServerStream::Secured(stream) => {
+                stream.unless_revoked(cx)?.poll_write_vectored(cx, slices)
+            }
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
             ServerStream::Plain(stream) => stream.is_write_vectored(),
-            ServerStream::Secured(stream) => stream.is_write_vectored(),
+            ServerStream::Secured(stream) => stream.tls.is_write_vectored(),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             ServerStream::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            ServerStream::Secured(stream) => Pin::new(stream).poll_flush(cx),
+            ServerStream::Secured(stream) => stream.unless_revoked(cx)?.poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             ServerStream::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            ServerStream::Secured(stream) => Pin::new(stream).poll_shutdown(cx),
+            ServerStream::Secured(stream) => Pin::new(&mut stream.tls).poll_shutdown(cx),
         }
     }
 }

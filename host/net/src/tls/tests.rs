@@ -121,7 +121,7 @@ impl Authority {
 
 /// Connects a client to a server. Returns the server's certificate if both sides accept.
 async fn handshake(
-    acceptor: &Acceptor,
+    acceptor: &Arc<Acceptor>,
     client: &TransportSecurity,
 ) -> Option<CertificateDer<'static>> {
     let connector = Connector::new(client).expect("it can be used");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use instar_apply::host_table::MachineDigest;
 use instar_apply::module::commands::{is_disabled_by_failures, module_slots};
+use instar_config::logging::shell_word;
 use instar_env::thread::spawn_blocking;
 use instar_metrics::metrics;
 use instar_runtime::{ComponentRegistry, Fault};
@@ -78,6 +79,7 @@ fn warning(slot: &pb::ModuleSlot) -> Option<String> {
     }
     Some(format!(
         "the module {name:?} has no failure policy, so {MODULE_FAILURES} failing requests in a row from any client \
-             disable it; run `instarctl module activate {name} --on-failure reject`"
+             disable it; run `instarctl module activate {} --on-failure reject`",
+        shell_word(name)
     ))
 }

@@ -24,7 +24,7 @@ use super::watcher_index::WatcherIndex;
 use crate::limits;
 
 /// The watch ID that stands for all watchers of a stream, or for an invalid one.
-const ALL_WATCHERS: i64 = -1;
+pub(super) const ALL_WATCHERS: i64 = -1;
 
 /// A fast hash map for server-generated keys, which no client can make collide. Its seed is fixed,
 /// because a random one would come from addresses, which a simulation cannot reproduce.

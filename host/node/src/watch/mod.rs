@@ -43,6 +43,7 @@ mod tests;
 mod throttle;
 mod watcher;
 mod watcher_index;
+mod withdrawal;
 
 pub use hub::{Hub, PastEvents, WatchStream};
 pub use large_page::read_page;

@@ -204,6 +204,15 @@ impl Outbox {
         Some(message)
     }
 
+    /// Drops the queued messages that `keep` refuses.
+    pub fn retain(&mut self, keep: impl Fn(&WatchMessage) -> bool) {
+        for _ in 0..self.messages.len() {
+            if let Some(message) = self.pop().filter(&keep) {
+                self.push(message);
+            }
+        }
+    }
+
     /// Ready when there is something to `pop`. Only the latest caller is woken.
     pub fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if !self.messages.is_empty() {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use instar_archive::{Object, Store, StoreError};
 use instar_env::thread::{self, JoinHandle};
+use std::os::unix::fs::OpenOptionsExt;
 
 use crate::limits;
 
@@ -56,7 +57,8 @@ impl Downloads {
 
     fn start(&self, object: &Object) -> io::Result<Download> {
         let path = self.directory.join("download");
-        let mut file = File::options().read(true).write(true).create_new(true).open(&path)?;
+        let mut file =
+            File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
         fs::remove_file(path)?;
         let (store, object) = (self.store.clone(), object.clone());
         thread::spawn("download", move || {

@@ -24,6 +24,10 @@ use crate::types::{self, MemberAttributes};
 const ONLY_REPLACES: &str = "the leader runs with --auto-join-replace-only, and does not know this \
     member's name; if this is the right cluster, run `instarctl member add`";
 
+const NEEDS_CREDENTIALS: &str = "authentication is on, and the leader does not verify peer \
+    certificates; add this member with `instarctl member add`, after `instarctl member remove` if it \
+    replaces one, or give all members https peer URLs and --peer-trusted-ca-file";
+
 pub struct Admission {
     /// `None` if this member runs without the flag, and so admits only members that were added.
     pub settings: Option<AutoJoin>,
@@ -137,6 +141,12 @@ impl Admission {
         let place = place::find(applied.stored.membership(), joiner)?;
         let known = applied.stored.get_node(&place.member_id());
         let urls = known.map_or(&[][..], |member| &member.attributes().peer_urls);
+        let is_unverified = !settings.is_ok_and(|settings| settings.verifies_peers)
+            && self.handler.is_authentication_on()?;
+        // An operator has chosen the URLs of a member that has never run, and the data goes only there.
+        let is_awaited = known
+            .is_some_and(|member| member.attributes().data_incarnation.is_empty())
+            && joiner.peer_urls.iter().all(|url| urls.contains(url));
         match place {
             Place::Joined(id) => return Ok(id),
             _ if request.expected_member_id.is_some_and(|id| id != place.member_id()) => {
@@ -149,6 +159,7 @@ impl Admission {
             Place::Replaces(id) | Place::Added(id) if self.answers(id).await => {
                 return Err(Refusal::StillAnswers(id));
             }
+            _ if is_unverified && !is_awaited => return Err(NEEDS_CREDENTIALS.into()),
             Place::Added(_) if urls.iter().any(|url| joiner.peer_urls.contains(url)) => {}
             Place::Replaces(id) | Place::Added(id) => {
                 self.check_address(settings?, request, id, urls).await?;
@@ -170,19 +181,7 @@ impl Admission {
             return Err("another membership change is in progress".into());
         };
         let id = if let Place::Added(id) = place { id } else { new_id };
-        let member = format!("{id:x}");
-        if let Place::Replaces(old_id) = place {
-            RarePath::MemberReplaced.reached();
-            let old = format!("{old_id:x}");
-            tracing::warn!(
-                name = joiner.name,
-                old,
-                member,
-                "replaced a member that has lost its data"
-            );
-        } else {
-            tracing::info!(name = joiner.name, member, "admitted a new member");
-        }
+        log_admission(&joiner.name, place, id);
         Ok(id)
     }
 
@@ -231,6 +230,17 @@ impl Admission {
         }
         !Bug::LiveMemberReplaced.is_planted()
             && peers.ping(id, peers.timeout_for(id, peers.election_timeout() * 2)).await.is_ok()
+    }
+}
+
+fn log_admission(name: &str, place: Place, id: u64) {
+    let member = format!("{id:x}");
+    if let Place::Replaces(old_id) = place {
+        RarePath::MemberReplaced.reached();
+        let old = format!("{old_id:x}");
+        tracing::warn!(name, old, member, "replaced a member that has lost its data");
+    } else {
+        tracing::info!(name, member, "admitted a new member");
     }
 }
 

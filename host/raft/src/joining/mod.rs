@@ -8,6 +8,8 @@
 //! Invariants:
 //! - A survey changes nothing. Only `survey::ask_to_join` can change the membership.
 //! - A joining member gets an ID that no data directory has had, and no vote until it has caught up.
+//! - With authentication on, a member joins only with a verified peer certificate, or at URLs that an operator
+//!   has given to a member that has never run.
 //! - The leader replaces a member only with a quorum, and only if that member does not respond.
 //! - If the joining member has a different address than the member that it replaces, that member must also
 //!   have been absent for `--auto-join-new-address-delay`.

@@ -108,10 +108,11 @@ impl AppendService {
             let traffic = metrics().peers.traffic(from);
             traffic.received_bytes.inc_by(message.encoded_len() as u64);
             let (room_bytes, report) = (message.room_bytes, leader_report(&message));
-            peers.status().clock.observe_peer(message.time_ms);
+            peers.status().clock.observe_peer(message.time_ms, message.clock_since_term);
             let request = append_request(message).map_err(invalid)?;
             let result = match open.elections().heard_leader(request.vote) {
                 Ok(()) => {
+                    peers.status().clock.observe_term(request.vote.leader_id.term);
                     peers.status().room.set_reported(room_bytes);
                     peers.status().service.follow(Some(report));
                     Ok(heartbeats.accept(&request))
@@ -123,7 +124,7 @@ impl AppendService {
             if serving.state == ServingState::DiskStalled {
                 return Err(Status::unavailable(&*serving.reason.unwrap_or_default()));
             }
-            let inflow = inflow.report();
+            let (inflow, clock) = (inflow.report(), peers.status().clock.read());
             let response = pb::AppendResponse {
                 log_busy: sync_scheduler.queued() > 0,
                 needs_tunnel: result.is_ok() && peers.follow(from),
@@ -131,7 +132,8 @@ impl AppendService {
                 serving: serving.state.into(),
                 append_bytes: inflow.append_bytes,
                 acknowledged_index: inflow.acknowledged_index,
-                time_ms: peers.status().clock.now_ms(),
+                time_ms: clock.time_ms,
+                clock_since_term: clock.since_term,
                 ..append_response(result)
             };
             traffic.sent_bytes.inc_by(response.encoded_len() as u64);

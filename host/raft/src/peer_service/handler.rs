@@ -37,6 +37,9 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// This member's part of a response of the Load service. `None` if it is stopping.
     fn load(&self, request: pb::LoadRequest) -> BoxFuture<'_, Option<pb::LoadResponse>>;
 
+    /// According to the latest state.
+    fn is_authentication_on(&self) -> Result<bool, HandlerError>;
+
     /// What a new member must be able to run. Consensus adds the cluster ID and the members.
     fn join_requirements(&self) -> Result<pb::MembersResponse, HandlerError>;
 }

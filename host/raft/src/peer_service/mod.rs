@@ -424,7 +424,10 @@ impl Peer for PeerService {
                 let vote = vote.transpose().map_err(invalid)?;
                 let confirmed =
                     if is_leader { leadership_check.confirm_for(from, vote).await } else { None };
+                let clock = leadership_check.clock();
                 Ok(pb::ReadIndexResponse {
+                    time_ms: clock.time_ms,
+                    clock_since_term: clock.since_term,
                     confirmed: confirmed.is_some(),
                     index: confirmed.map_or(0, |confirmed| confirmed.index),
                 })

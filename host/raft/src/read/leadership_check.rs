@@ -18,6 +18,7 @@ use openraft::raft::linearizable_read::LinearizerOption;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::clock::ClockReading;
 use crate::state_machine::Raft;
 use crate::transport::client::Peers;
 use crate::types::{Membership, Vote};
@@ -90,8 +91,17 @@ impl LeadershipCheck {
                 && highest_vote.leader_id <= leader_id
                 && is_quorum(state.membership_state.effective().membership(), pair)
         });
-        let confirmed = ReadState { term: leader_id.term, index: read_log_id.index };
-        is_confirmed.await.ok()?.then_some(confirmed)
+        is_confirmed.await.ok()?.then(|| self.confirmed(leader_id.term, read_log_id.index))
+    }
+
+    fn confirmed(&self, term: u64, index: u64) -> ReadState {
+        // A leader without followers sends no heartbeat.
+        self.peers.status().clock.observe_term(term);
+        ReadState { term, index }
+    }
+
+    pub fn clock(&self) -> ClockReading {
+        self.peers.status().clock.read()
     }
 
     async fn run(self: Arc<Self>) {
@@ -128,7 +138,7 @@ impl LeadershipCheck {
                 let read_log_id = *linearizer.read_log_id().log_id();
                 // An index from an earlier term could miss writes that were acknowledged in it.
                 assert_eq!(read_log_id.leader_id.node_id, self.peers.own_id());
-                Some(ReadState { term: read_log_id.leader_id.term, index: read_log_id.index })
+                Some(self.confirmed(read_log_id.leader_id.term, read_log_id.index))
             }
             Err(error) => {
                 logging::debug!(error = %error, "leadership was not confirmed");

@@ -261,6 +261,7 @@ impl Peers {
         let mut client = self.client(leader_id, Purpose::Request).await?;
         let open = |requests| async move { Ok(client.read_index(requests).await?.into_inner()) };
         let response = self.read_indexes.call(leader_id, request, open).await?;
+        self.status.clock.observe_peer(response.time_ms, response.clock_since_term);
         Ok(response.confirmed.then_some(response.index))
     }
 

@@ -163,7 +163,13 @@ impl Is {
 
 fn all_flags() -> Vec<Flags> {
     let settings = |only_replaces, is_replica| {
-        Some(AutoJoin { token: String::new(), only_replaces, is_replica, new_address_delay: None })
+        Some(AutoJoin {
+            verifies_peers: false,
+            token: String::new(),
+            only_replaces,
+            is_replica,
+            new_address_delay: None,
+        })
     };
     let mut all = Vec::new();
     for auto_join in [None, settings(false, false), settings(true, false), settings(false, true)] {

@@ -17,8 +17,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use instar_api::Protocols;
 use instar_api::proxying::{
-    self, Detached, HTTP1_HEADERS, HttpResponse, Inspected, JSON, Port, TEXT, check_host,
-    check_origin, error, gateway_unavailable, is_grpc, reply, report_http1, secure,
+    self, Detached, HTTP1_HEADERS, HttpResponse, Inspected, JSON, Port, TEXT, check_etcd_route,
+    error, gateway_unavailable, is_grpc, reply, report_http1, secure,
 };
 use instar_config::{HttpConfig, logging};
 use instar_etcd::majority::{NO_UPSTREAM, VOTERS_HEADER};
@@ -47,7 +47,7 @@ pub struct Proxy {
 
 struct Client {
     proxy: Arc<Proxy>,
-    protocols: Protocols,
+    port: Port,
     is_secure: bool,
     has_certificate: bool,
     connection: Mutex<Option<(Arc<Target>, Sender)>>,
@@ -72,7 +72,7 @@ impl Proxy {
         let user_name = self.acceptor.as_ref().and_then(|it| it.user_name(&stream));
         let client = Arc::new(Client {
             proxy: self,
-            protocols: port.protocols,
+            port,
             is_secure: stream.is_secured(),
             has_certificate: user_name.is_some(),
             connection: Mutex::default(),
@@ -116,20 +116,18 @@ impl Proxy {
 
 impl Client {
     async fn respond(&self, request: Request<Incoming>) -> HttpResponse {
-        let http = &self.proxy.http;
-        let headers = request.headers();
         let is_grpc = is_grpc(&request);
-        let is_for_metrics = self.protocols == Protocols::MetricsOnly;
-        let rejection = if self.is_secure || is_grpc || is_for_metrics {
-            None
-        } else {
-            check_host(http, headers)
-        };
-        if let Some(rejection) = rejection.or_else(|| check_origin(http, request.method(), headers))
+        let is_for_metrics = self.port.protocols == Protocols::MetricsOnly;
+        let (head, body) = request.into_parts();
+        // A gRPC client may use any host name.
+        if (!is_grpc || head.headers.contains_key(http::header::ORIGIN))
+            && let Some(rejection) =
+                check_etcd_route(&self.proxy.http, self.port, self.is_secure, &head)
         {
             return rejection;
         }
-        if is_grpc && matches!(self.protocols, Protocols::Everything | Protocols::GrpcOnly) {
+        let request = Request::from_parts(head, body);
+        if is_grpc && matches!(self.port.protocols, Protocols::Everything | Protocols::GrpcOnly) {
             return self.call(request).await.unwrap_or_else(|message| {
                 let mut response = reply(StatusCode::OK, GRPC, "");
                 response.headers_mut().extend(unavailable(message));
@@ -153,9 +151,9 @@ impl Client {
                 reply(StatusCode::OK, TEXT, "ok\n")
             }
             path if is_api(path)
-                && self.protocols != Protocols::GrpcOnly
+                && self.port.protocols != Protocols::GrpcOnly
                 && !is_for_metrics
-                && !headers.contains_key(UPGRADE) =>
+                && !request.headers().contains_key(UPGRADE) =>
             {
                 self.gateway(request).await.unwrap_or_else(gateway_unavailable)
             }

@@ -563,4 +563,9 @@ impl Views {
     pub fn latest(&self) -> Arc<View> {
         self.0.load_full()
     }
+
+    /// That of the latest view. Unlike `latest`, it writes no memory that threads share.
+    pub fn applied_index(&self) -> u64 {
+        self.0.load().applied_state().applied_index()
+    }
 }

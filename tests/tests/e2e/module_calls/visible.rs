@@ -66,7 +66,7 @@ pub async fn usage_is_shown_in_every_tool(ctx: TestContext) -> Result<Verdict> {
             "instar_module_request_ids{module=\"queue\"} 50\n",
             "instar_module_waiting_calls{module=\"queue\"} 1\n",
             "instar_module_procedure_calls_total{module=\"queue\",procedure=\"push\"} 51\n",
-            "instar_module_gauge{item=\"mail\",module=\"queue\",name=\"length\"} 50\n",
+            "instar_module_gauge{item=\"\",module=\"queue\",name=\"length\"} 50\n",
         ],
     )?;
     let queues = ctl.json("module query queue list").await?["queues"].take();

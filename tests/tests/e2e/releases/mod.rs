@@ -117,6 +117,8 @@ async fn replay(ctx: &TestContext, release: &Release, expected: &Value) -> Resul
     finalise(member).await?;
     member.terminate().await?;
     member.start().await?;
+    fixture::log_in(&mut cluster).await?;
+    let member = &mut cluster.members[0];
     must_have(member, expected, true).await?;
     fixture::must_behave(member, populated(expected)?).await
 }

@@ -205,6 +205,8 @@ async fn must_roll_back_only_the_upgrade(member: &mut Member, ctl: &Ctl) -> Resu
     member.terminate().await?;
     let denies_uploads = make_public(member);
     member.start().await?;
+    member.token =
+        Some(member.client().authenticate(tests::ctl::ROOT.0, tests::ctl::ROOT.1).await?);
     ctl.succeeds("module rollback tickets").await?;
     if denies_uploads {
         ctl.fails("module rollback directory --yes", "--machine-upgrades").await?;

@@ -26,11 +26,17 @@ impl LastUsed {
     }
 
     /// Records a use of a token, and returns false if it has expired. `age` is the time since the
-    /// token was issued; it applies if no earlier use is known.
-    pub fn renew(&mut self, token: TokenId, age: Duration, now: Instant) -> bool {
+    /// token was issued; it applies if no earlier use is known. `lifetime` is the token's own.
+    pub fn renew(
+        &mut self,
+        token: TokenId,
+        age: Duration,
+        lifetime: Duration,
+        now: Instant,
+    ) -> bool {
         let last = self.young.get(&token).or_else(|| self.old.get(&token));
         let idle = last.map_or(age, |last| now.saturating_duration_since(*last));
-        if idle >= self.lifetime {
+        if idle >= self.lifetime.min(lifetime) {
             return false;
         }
         let is_full = self.young.len() >= limits::TOKENS_IN_USE / 2;
@@ -55,7 +61,7 @@ mod tests {
         let start = Instant::now();
         let mut at = |now_s: u64, token: u8, issued_s: u64| {
             let age = Duration::from_secs(now_s - issued_s);
-            uses.renew([token; 16], age, start + Duration::from_secs(now_s))
+            uses.renew([token; 16], age, LIFETIME, start + Duration::from_secs(now_s))
         };
         assert!(at(0, 1, 0) && at(299, 1, 0) && at(598, 1, 0) && at(897, 1, 0));
         assert!(at(1_000, 2, 990));
@@ -69,7 +75,7 @@ mod tests {
         let mut uses = LastUsed::new(LIFETIME);
         let now = Instant::now();
         for token in 0..2 * limits::TOKENS_IN_USE as u128 {
-            assert!(uses.renew(token.to_be_bytes(), Duration::ZERO, now));
+            assert!(uses.renew(token.to_be_bytes(), Duration::ZERO, LIFETIME, now));
         }
         assert!(uses.young.len() + uses.old.len() <= limits::TOKENS_IN_USE);
     }

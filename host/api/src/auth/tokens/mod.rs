@@ -4,16 +4,19 @@
 //!   state machine first, and verify the token against that record.
 //! - Tokens and keys never appear in logs or errors.
 
+mod claim;
 mod jwt;
 mod last_used;
 mod simple;
 
-use instar_apply::TokenKey;
 use instar_config::{AuthConfig, AuthToken};
 use proto::instar::kv::{AuthUser, Identity};
 
+use self::claim::Proof;
+pub(crate) use self::claim::{Claim, Cluster, Login};
 use self::jwt::Jwt;
 pub use self::jwt::JwtError;
+pub(crate) use self::last_used::TokenId;
 use self::simple::Simple;
 use crate::grpc::status::{Code, Status};
 
@@ -40,29 +43,6 @@ pub fn check(config: &AuthConfig) -> Result<(), TokenError> {
     Tokens::new(config).map(drop)
 }
 
-/// The contents of a token, not yet checked against the user's record.
-pub(crate) enum Claim {
-    Simple(simple::Claim),
-    Jwt(Identity),
-}
-
-impl Claim {
-    /// The user that the token names.
-    pub(crate) fn user(&self) -> &str {
-        match self {
-            Claim::Simple(claim) => &claim.user,
-            Claim::Jwt(identity) => &identity.user,
-        }
-    }
-}
-
-/// This member's view of the cluster's signing key and clock.
-#[derive(Clone, Copy)]
-pub(crate) struct Cluster {
-    pub(crate) key: Option<TokenKey>,
-    pub(crate) time_ms: u64,
-}
-
 impl Tokens {
     /// # Errors
     /// A key is missing or does not fit the sign method.
@@ -83,8 +63,8 @@ impl Tokens {
     /// later, by `identify`.
     pub(crate) fn read(&self, token: &str) -> Option<Claim> {
         match self {
-            Tokens::Simple(_) => simple::Claim::read(token).map(Claim::Simple),
-            Tokens::Jwt(jwt) => jwt.verify(token).map(Claim::Jwt),
+            Tokens::Simple(_) => simple::read(token),
+            Tokens::Jwt(jwt) => jwt.verify(token),
             Tokens::None => None,
         }
     }
@@ -93,39 +73,35 @@ impl Tokens {
     /// `user` is the state machine's record of the user that the token names.
     pub(crate) fn identify(
         &self,
-        claim: Claim,
+        claim: &Claim,
         user: &AuthUser,
         cluster: Cluster,
     ) -> Option<Identity> {
-        match (self, claim) {
-            (Tokens::Simple(simple), Claim::Simple(claim)) => {
-                let is_valid = user.exists && simple.accepts(&claim, user, cluster);
-                is_valid.then_some(Identity { user: claim.user, auth_revision: user.auth_revision })
+        let auth_revision = match (self, &claim.proof) {
+            (Tokens::Simple(simple), Proof::Simple(proof)) => {
+                let is_valid = user.exists && simple.accepts(claim, proof, user, cluster);
+                is_valid.then_some(user.auth_revision)
             }
-            (Tokens::Jwt(_), Claim::Jwt(identity)) => Some(identity),
+            (Tokens::Jwt(_), Proof::Jwt(proof)) => proof.auth_revision_for(user),
             _ => None,
-        }
+        };
+        Some(Identity { user: claim.user.clone(), auth_revision: auth_revision? })
     }
 
-    /// Issues a token to a client that has presented the password of `user`.
+    /// Issues a token.
     ///
     /// # Errors
     /// This member cannot issue tokens.
-    pub(crate) fn assign(
-        &self,
-        name: &str,
-        user: &AuthUser,
-        cluster: Cluster,
-    ) -> Result<String, Status> {
+    pub(crate) fn assign(&self, login: Login<'_>, cluster: Cluster) -> Result<String, Status> {
         match self {
-            Tokens::Simple(_) => {
+            Tokens::Simple(simple) => {
                 let message = "instar: the token signing key is not available yet; retry";
-                let token = simple::sign(name, user, cluster);
+                let token = simple.sign(login, cluster);
                 token.ok_or_else(|| Status::new(Code::Unavailable, message))
             }
             Tokens::Jwt(jwt) => {
                 let message = "auth: token signing attempted with verify-only key";
-                let token = jwt.sign(name, user.auth_revision);
+                let token = jwt.sign(login);
                 token.ok_or_else(|| Status::new(Code::Unknown, message))
             }
             Tokens::None => Err(Status::wrong_password()),

@@ -64,10 +64,6 @@ impl ProcedureBackend for NodeBackend {
         procedure::evaluate(&self.shared, &self.module_pool, slot, query, ahead).await
     }
 
-    fn latest_index(&self) -> u64 {
-        self.shared.views.latest().applied_state().applied_index()
-    }
-
     async fn would_wait(
         &self,
         call: CallModuleRequest,

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use instar_apply::{Standby, TokenKey};
 use instar_node::scheduler::Scheduler;
+use instar_raft::clock::ClockReading;
+use proto::instar::log::EndedToken;
 
 use crate::admin::standby;
 use crate::backend::{IdentityBackend, RequestError};
@@ -36,8 +38,22 @@ impl IdentityBackend for NodeBackend {
         instar_apply::token_key(&*view).map_err(|error| self.shared.storage_error(&error))
     }
 
-    fn time_ms(&self) -> u64 {
-        self.shared.node.raft.time_ms()
+    fn clock(&self) -> ClockReading {
+        self.shared.node.raft.clock()
+    }
+
+    fn latest_index(&self) -> u64 {
+        self.shared.views.applied_index()
+    }
+
+    fn sign_out_count(&self) -> Result<u64, RequestError> {
+        let view = self.shared.views.latest();
+        instar_apply::sign_out_count(&*view).map_err(|error| self.shared.storage_error(&error))
+    }
+
+    fn ended_tokens(&self, user: &str) -> Result<Vec<EndedToken>, RequestError> {
+        let view = self.shared.views.latest();
+        instar_apply::ended_tokens(&*view, user).map_err(|error| self.shared.storage_error(&error))
     }
 
     async fn previous_machine(&self) -> Result<Option<Standby>, RequestError> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use instar_apply::command::RESOURCE_EXHAUSTED;
 use instar_apply::{MachineDigest, TokenKey};
+use instar_config::Environment;
 use instar_metrics::metrics;
 use instar_node::kv_requests;
 use instar_node::scheduler::{Client, Interrupted, Slot, Work, hold_until_sent};
@@ -146,6 +147,18 @@ impl AuthBackend for NodeBackend {
         let key = Bytes::copy_from_slice(&rand::random::<TokenKey>());
         let command = log_pb::PutTokenKey { key };
         support::propose(&self.handle, Kind::PutTokenKey(command)).await
+    }
+
+    async fn sign_out(&self, command: log_pb::SignOut) -> Result<(), RequestError> {
+        let slots = instar_apply::slots(&*self.shared.views.latest());
+        let slots = slots.map_err(|error| self.shared.storage_error(&error))?;
+        // A member of the previous release would reject the command, and diverge.
+        if Environment::parse(&slots.environment) != Some(Environment::NEWEST) {
+            let message = "a token cannot be ended until the upgrade is finalised: run `instarctl \
+                           upgrade finalise`, or change the user's password";
+            return Err(support::reject(support::FAILED_PRECONDITION, message));
+        }
+        support::propose(&self.handle, Kind::SignOut(command)).await
     }
 
     fn check_auth_survives_rollback(&self) -> Result<(), RequestError> {

@@ -21,7 +21,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "",
         "Server certificate for https:// and unixs:// client URLs: a PEM file with the \
          certificate followed by its chain. All TLS files are reloaded when they change; \
-         existing connections are not affected.",
+         only a revocation affects existing connections.",
     ),
     security("key-file", Text, "", "The private key of --cert-file, a PEM file."),
     security(
@@ -37,8 +37,8 @@ pub(super) static FLAGS: &[Flag] = &[
         "client-cert-auth",
         Boolean,
         "false",
-        "Require clients to present a certificate signed by a CA in --trusted-ca-file, or by a \
-         system CA if that is not set.",
+        "Require clients to present a certificate signed by a CA in --trusted-ca-file, which \
+         must be set too.",
     ),
     security(
         "trusted-ca-file",
@@ -105,7 +105,7 @@ pub(super) static FLAGS: &[Flag] = &[
         Boolean,
         "false",
         "Require connecting peers to present a certificate signed by a CA in \
-         --peer-trusted-ca-file, or by a system CA if that is not set.",
+         --peer-trusted-ca-file, which must be set too.",
     ),
     security(
         "peer-client-cert-file",

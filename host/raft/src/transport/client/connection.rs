@@ -179,7 +179,7 @@ impl Connection {
         let acknowledged = request.prev_log_id.map_or(0, |it| it.index);
         self.state.note_log_busy(response.log_busy);
         self.state.note_serving(response.serving());
-        self.peers.status().clock.observe_peer(response.time_ms);
+        self.peers.status().clock.observe_peer(response.time_ms, response.clock_since_term);
         self.note_room(response.room_bytes, acknowledged);
         self.check_delivery(&response, sent, acknowledged);
         if response.needs_tunnel {
@@ -235,7 +235,9 @@ impl Connection {
         let status = self.peers.status();
         message.room_bytes = Some(status.room.bytes());
         message.set_serving(status.service.state());
-        message.time_ms = status.clock.now_ms();
+        status.clock.observe_term(request.vote.leader_id.term);
+        let clock = status.clock.read();
+        (message.time_ms, message.clock_since_term) = (clock.time_ms, clock.since_term);
         message.misses_entries =
             self.state.is_stuck() && request.leader_commit > request.prev_log_id;
         let traffic = metrics().peers.traffic(self.target);

@@ -12,6 +12,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
 use tempfile::TempDir;
 
+use proto::instar::kv::Identity;
+
 use super::*;
 
 /// Keys generated for these tests.
@@ -94,12 +96,12 @@ fn token_identifies_its_user_until_it_expires() {
         let jwt = Files::new(method).private(&private(method)).read().expect(method);
         // Several rounds, because some ECDSA signatures have leading zeros.
         for revision in 1..=20 {
-            let token = jwt.sign_at("alice", revision, NOW).expect(method);
+            let token = jwt.issue("alice", revision, NOW).expect(method);
             let alice = Identity { user: "alice".to_owned(), auth_revision: revision };
-            assert_eq!(jwt.verify_at(&token, NOW), Some(alice.clone()), "{method}");
+            assert_eq!(jwt.identity(&token, NOW), Some(alice.clone()), "{method}");
             let before_end = NOW + TTL - Duration::from_millis(1);
-            assert_eq!(jwt.verify_at(&token, before_end), Some(alice), "{method}");
-            assert_eq!(jwt.verify_at(&token, NOW + TTL), None, "{method}: expired");
+            assert_eq!(jwt.identity(&token, before_end), Some(alice), "{method}");
+            assert_eq!(jwt.identity(&token, NOW + TTL), None, "{method}: expired");
         }
     }
 }
@@ -109,11 +111,11 @@ fn foreign_and_forged_tokens_are_rejected() {
     for method in ["ES256", "EdDSA"] {
         let own = Files::new(method).private(&private(method)).read().expect(method);
         let other = Files::new(method).private(&private(method)).read().expect(method);
-        let token = other.sign_at("root", 1, NOW).expect(method);
-        assert_eq!(own.verify_at(&token, NOW), None, "{method}");
+        let token = other.issue("root", 1, NOW).expect(method);
+        assert_eq!(own.identity(&token, NOW), None, "{method}");
     }
     let jwt = Files::new("HS256").private(b"secret").read().expect("a key");
-    let token = jwt.sign_at("alice", 1, NOW).expect("a token");
+    let token = jwt.issue("alice", 1, NOW).expect("a token");
     let (signed, signature) = token.rsplit_once('.').expect("three parts");
     let encode = |json: Value| BASE64_URL_SAFE_NO_PAD.encode(json.to_string());
     let root = encode(json!({ "username": "root", "revision": 1 }));
@@ -127,7 +129,7 @@ fn foreign_and_forged_tokens_are_rejected() {
         String::new(),
         "..".to_owned(),
     ] {
-        assert_eq!(jwt.verify_at(&forged, NOW), None, "{forged}");
+        assert_eq!(jwt.identity(&forged, NOW), None, "{forged}");
     }
 }
 
@@ -137,8 +139,8 @@ fn token_cannot_choose_the_algorithm() {
     let key = private("ES256");
     let jwt = Files::new("ES256").private(&key).read().expect("a key");
     let shared = Files::new("HS256").private(&public(&key)).read().expect("a key");
-    let token = shared.sign_at("root", 1, NOW).expect("a token");
-    assert_eq!(jwt.verify_at(&token, NOW), None);
+    let token = shared.issue("root", 1, NOW).expect("a token");
+    assert_eq!(jwt.identity(&token, NOW), None);
 }
 
 #[test]
@@ -147,10 +149,10 @@ fn public_key_verifies_but_does_not_sign() {
         let key = private(method);
         let signing = Files::new(method).private(&key).public(&public(&key)).read().expect(method);
         let verifying = Files::new(method).public(&public(&key)).read().expect(method);
-        let token = signing.sign_at("alice", 7, NOW).expect(method);
+        let token = signing.issue("alice", 7, NOW).expect(method);
         let alice = Identity { user: "alice".to_owned(), auth_revision: 7 };
-        assert_eq!(verifying.verify_at(&token, NOW), Some(alice), "{method}");
-        assert_eq!(verifying.sign_at("alice", 7, NOW), None, "{method}");
+        assert_eq!(verifying.identity(&token, NOW), Some(alice), "{method}");
+        assert_eq!(verifying.issue("alice", 7, NOW), None, "{method}");
     }
 }
 
@@ -165,8 +167,8 @@ fn public_key_is_read_from_a_certificate() {
         let certificate = params.self_signed(&pair).expect("a certificate").pem();
         let signing = Files::new(method).private(&key).public(certificate.as_bytes()).read();
         let verifying = Files::new(method).public(certificate.as_bytes()).read().expect(method);
-        let token = signing.expect(method).sign_at("alice", 7, NOW).expect(method);
-        assert!(verifying.verify_at(&token, NOW).is_some(), "{method}");
+        let token = signing.expect(method).issue("alice", 7, NOW).expect(method);
+        assert!(verifying.identity(&token, NOW).is_some(), "{method}");
         let other = if method == "ES256" { "RS256" } else { "ES256" };
         assert!(Files::new(other).public(certificate.as_bytes()).read().is_err(), "{method}");
     }
@@ -180,8 +182,8 @@ fn pkcs1_public_key_is_accepted() {
         pem("RSA PUBLIC KEY", &keys::raw_public_key(Algorithm::PS256, &info).expect("a key"));
     let signing = Files::new("PS256").private(RSA).public(&bare).read().expect("keys");
     let verifying = Files::new("PS256").public(&bare).read().expect("a key");
-    let token = signing.sign_at("alice", 7, NOW).expect("a token");
-    assert!(verifying.verify_at(&token, NOW).is_some());
+    let token = signing.issue("alice", 7, NOW).expect("a token");
+    assert!(verifying.identity(&token, NOW).is_some());
     assert!(Files::new("ES256").public(&bare).read().is_err());
 }
 
@@ -220,8 +222,8 @@ fn pkcs1_and_sec1_private_keys_are_accepted() {
     for (method, key) in [("RS256", pkcs1), ("PS384", pkcs1), ("ES256", sec1)] {
         let signing = Files::new(method).private(key).read().expect(method);
         let verifying = Files::new(method).public(&public(key)).read().expect(method);
-        let token = signing.sign_at("alice", 7, NOW).expect(method);
-        assert!(verifying.verify_at(&token, NOW).is_some(), "{method}");
+        let token = signing.issue("alice", 7, NOW).expect(method);
+        assert!(verifying.identity(&token, NOW).is_some(), "{method}");
     }
 }
 
@@ -234,7 +236,7 @@ fn tokens_of_other_issuers_may_have_extra_fields() {
         let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, b"secret");
         let signature =
             BASE64_URL_SAFE_NO_PAD.encode(aws_lc_rs::hmac::sign(&key, signed.as_bytes()));
-        jwt.verify_at(&format!("{signed}.{signature}"), NOW).is_some()
+        jwt.identity(&format!("{signed}.{signature}"), NOW).is_some()
     };
     let mut claims = json!({ "username": "alice", "revision": 7.0, "aud": "etcd", "sub": [1] });
     assert!(accepts(json!({ "alg": "HS256", "kid": 1 }), &claims));
@@ -256,6 +258,31 @@ fn token_must_have_exactly_three_segments() {
     {
         let signature =
             BASE64_URL_SAFE_NO_PAD.encode(aws_lc_rs::hmac::sign(&key, signed.as_bytes()));
-        assert_eq!(jwt.verify_at(&format!("{signed}.{signature}"), NOW).is_some(), is_valid);
+        assert_eq!(jwt.identity(&format!("{signed}.{signature}"), NOW).is_some(), is_valid);
     }
+}
+
+impl Jwt {
+    fn issue(&self, name: &str, auth_revision: u64, now: Duration) -> Option<String> {
+        let user = &AuthUser { auth_revision, ..AuthUser::default() };
+        self.sign_at(Login { name, user, may_sign_out: false }, now)
+    }
+
+    fn identity(&self, token: &str, now: Duration) -> Option<Identity> {
+        let Claim { user, proof, .. } = self.verify_at(token, now)?;
+        let Proof::Jwt(proof) = proof else { panic!("not a JWT") };
+        Some(Identity { user, auth_revision: proof.auth_revision_for(&AuthUser::default())? })
+    }
+}
+
+#[test]
+fn each_login_has_its_own_token_which_ends_with_the_password() {
+    let jwt = Files::new("HS256").private(b"secret").read().expect("a key");
+    let user = &AuthUser { password_hash: "hash".into(), ..AuthUser::default() };
+    let login = Login { name: "root", user, may_sign_out: true };
+    let tokens = [(); 2].map(|()| jwt.sign_at(login, NOW).expect("a token"));
+    let [first, second] = tokens.each_ref().map(|it| jwt.verify_at(it, NOW).expect("valid"));
+    assert_ne!(first.id, second.id);
+    assert!(first.may_sign_out && first.lifetime == TTL);
+    assert_eq!(jwt.identity(&tokens[0], NOW), None, "another password");
 }
