@@ -40,6 +40,23 @@ tests:
             exp_annotations:
               summary: An upgrade has been incomplete for a week. `instarctl upgrade status` says what it waits for.
 
+  - name: no member of one cluster has sent a backup
+    interval: 5m
+    input_series:
+      - series: 'instar_backup_age_seconds{job="etcd", instance="a"}'
+        values: 180000x24
+      - series: 'instar_backup_age_seconds{job="other", instance="b"}'
+        values: 180000x24
+      - series: 'instar_backup_age_seconds{job="other", instance="c"}'
+        values: 60x24
+    alert_rule_test:
+      - alertname: InstarNoBackup
+        eval_time: 90m
+        exp_alerts:
+          - exp_labels: { job: "etcd", severity: "warning" }
+            exp_annotations:
+              summary: No backup was saved, and nothing was archived, for two days.
+
   - name: a member is down
     interval: 1m
     input_series:

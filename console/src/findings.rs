@@ -74,6 +74,7 @@ async fn load(
             doctor::disks(&history)
                 .into_iter()
                 .chain(doctor::archive(&history))
+                .chain(doctor::backup(&history))
                 .chain(load)
                 .collect()
         }

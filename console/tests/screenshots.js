@@ -88,7 +88,7 @@ async function shootAll(tab, cluster) {
   await install(tab, "audit", { Grants: "/config/" });
   await addData(cluster);
   await tab.visit("machines");
-  await upload(tab, "kv-1.1.7.wasm");
+  await upload(tab, "kv-1.1.8.wasm");
   await tab.sees("Ready", tab.card(/^kv 1\.1/).locator("[aria-current]"));
   await tab.page.reload();
   const clients = ["a", "b"].map((name) => `/sessions/${name}`);

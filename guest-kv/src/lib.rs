@@ -82,8 +82,8 @@ use wire::request::{AlarmAction, DeleteRange, Put, Request};
 /// The schema of the durable tables. Schema 2 adds per-directory key counts.
 pub const SCHEMA_VERSION: u32 = if counters::ENABLED { 2 } else { 1 };
 /// The version of this library, which `export_machine!` records in a component.
-pub const LIBRARY_VERSION: &str = "1.0.7";
-const VERSION: &str = if counters::ENABLED { "1.1.7" } else { LIBRARY_VERSION };
+pub const LIBRARY_VERSION: &str = "1.0.8";
+const VERSION: &str = if counters::ENABLED { "1.1.8" } else { LIBRARY_VERSION };
 
 /// The state machine's name, version and tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,16 +1,18 @@
 //! Decodes an object in Kubernetes' protobuf encoding: a magic number, then a `runtime.Unknown` that
-//! wraps the object. The console and the standard modules share it, so it has no dependencies.
+//! wraps the object. The console and the standard modules share it.
 //!
 //! Protobuf carries no field names. `schema` has those of the common fields. Every other field is
 //! named by its number, with a guessed type, so that a diff shows a change to any kind of object.
 //! Only `managedFields` and empty fields are left out.
 
+mod compression;
 mod schema;
 pub mod testing;
 mod wire;
 
 use std::borrow::Cow;
 
+pub use compression::decompressed;
 use schema::{MANAGED_FIELDS, METADATA, STATUS, Schema, Type};
 use wire::Field;
 

@@ -12,7 +12,7 @@ mod modules;
 mod serving;
 mod upgrade;
 
-pub use alarm::{Alarm, AlarmKind};
+pub use alarm::{Alarm, AlarmKind, LOST_WRITES_ADVICE};
 pub use keys::{after_prefix, prefix_end};
 pub use machines::is_built_in;
 pub use upgrade::{member_label, upload_disagreement};

@@ -218,8 +218,29 @@ pub fn parse_json<T: DeserializeOwned>(input: &[u8]) -> Result<T, Rejection> {
 }
 
 /// Exports a type that implements [`Module`] as the component.
+///
+/// These declarations may follow the type, as in `export!(MyModule, queries_ignore_time)`:
+///
+/// - `queries_ignore_time`: no query's result depends on the time. A live query then runs again only after a
+///   change, instead of every second.
+/// - `notices_enabling`: the timer `instar.enabled` fires when the module is enabled after a `module disable`.
 #[macro_export]
 macro_rules! export {
+    (@declare queries_ignore_time) => { $crate::export!(@section "instar-queries-ignore-time"); };
+    (@declare notices_enabling) => { $crate::export!(@section "instar-notices-enabling"); };
+    (@section $name:literal) => {
+        #[cfg(target_arch = "wasm32")]
+        const _: () = {
+            // The attribute is harmless here: a custom section is never loaded into memory.
+            #[unsafe(link_section = $name)]
+            #[used]
+            static DECLARED: [u8; 1] = [1];
+        };
+    };
+    ($module:ty, $($declaration:ident),+) => {
+        $crate::export!($module);
+        $($crate::export!(@declare $declaration);)+
+    };
     ($module:ty) => {
         #[cfg(target_arch = "wasm32")]
         $crate::__export_component!($module);

@@ -293,7 +293,14 @@ impl Ctl {
         }
         Ok(log)
     }
+
+    /// Like `restore`, for a cluster that goes on at the backup's revision.
+    pub async fn restore_exactly(&self, cluster: &Cluster, backup: &Path) -> Result<String> {
+        self.restore(cluster, backup, &[EXACT_COPY]).await
+    }
 }
+
+pub const EXACT_COPY: &str = "--bump-revision=0";
 
 /// The arguments of `snapshot restore` for a member, derived from its server flags.
 pub fn restore_arguments(member: &Member, backup: &Path, more: &[&str]) -> Vec<String> {

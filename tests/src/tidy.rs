@@ -28,9 +28,10 @@ const LONG_FUNCTIONS: [(&str, &str); 1] = [(
 /// ARCHITECTURE.md is a map, and must stay quick to read.
 const ARCHITECTURE_LINES_MAX: usize = 200;
 /// The files that may use `unsafe`.
-const UNSAFE_FILES: [(&str, &str); 15] = [
+const UNSAFE_FILES: [(&str, &str); 16] = [
     ("guest-kv/src/arena.rs", "an allocator"),
     ("guest-kv/src/export.rs", "it names a custom section"),
+    ("sdk/src/module.rs", "it names a custom section"),
     ("host/env/src/memory.rs", "it calls a C function of the allocator"),
     ("host/musl/src/lib.rs", "it replaces functions of libc"),
     ("host/net/src/socket/accepted.rs", "it reads the kernel's counters of a TCP connection"),
@@ -75,11 +76,12 @@ const UNSCHEDULED_FILES: [(&str, &str); 3] = [
 /// Ways to read the wall clock, in `std` and in the crate `time`.
 const WALL_CLOCKS: [&str; 3] = ["SystemTime", "UtcDateTime", "now_utc"];
 /// The server's files that may read it.
-const WALL_CLOCK_FILES: [(&str, &str); 10] = [
+const WALL_CLOCK_FILES: [(&str, &str); 11] = [
     ("host/env/src/tick.rs", "only the phase of periodic work, so that timers expire together"),
     ("host/archive/src/clock.rs", "a time in an archive that is in the future is wrong"),
     ("console/src/backup.rs", "the name of a downloaded backup"),
-    ("host/raft/src/clock.rs", "the leader stamps entries with it, for modules"),
+    ("host/raft/src/clock.rs", "the leader stamps entries with it, for modules and for skips"),
+    ("host/node/src/backup/last_backup.rs", "the age of the last backup outlasts a restart"),
     ("host/api/src/services/cluster.rs", "etcd derives a new member's ID from the time"),
     ("host/api/src/grpc/otel.rs", "span timestamps"),
     ("host/api/src/auth/tokens/jwt.rs", "a JWT has an absolute expiry time"),

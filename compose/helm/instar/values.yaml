@@ -103,8 +103,8 @@ restore:
   backup:
     claimName: ""
     path: ""
-    # More than the log entries since the save, so that no revision is used twice.
-    bumpRevision: 1000000000
+    # `snapshot restore --bump-revision`. With 0, the cluster skips all revisions that it can have used.
+    bumpRevision: 0
 
 # Objects for the Prometheus Operator, and the labels by which it selects them.
 monitoring:

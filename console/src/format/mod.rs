@@ -56,8 +56,13 @@ pub(crate) fn respond(request: &[u8]) -> Result<Response<Body>, Error> {
 
 fn format(value: &[u8]) -> Formatted {
     let plain = |kind| Formatted { kind, json: None, yaml: None };
-    if let Some(object) = kubernetes::read(value) {
+    let Some(inflated) = instar_kubernetes::decompressed(value) else { return plain(Kind::Binary) };
+    if let Some(object) = kubernetes::read(&inflated) {
         return rendered(Kind::Kubernetes, Some(object));
+    }
+    // A compressed custom resource is JSON, but cannot be edited as that.
+    if let std::borrow::Cow::Owned(inflated) = &inflated {
+        return rendered(Kind::Kubernetes, str::from_utf8(inflated).ok().and_then(json::read));
     }
     let Ok(text) = std::str::from_utf8(value) else { return plain(Kind::Binary) };
     if json::is_valid(text) {

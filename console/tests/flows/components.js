@@ -49,7 +49,7 @@ export async function machineIsUpgradedWithoutAFailedRequest(tab, cluster) {
   await tab.dialog.getByRole("alert").waitFor();
   await tab.press("Cancel", tab.dialog);
 
-  await upload(tab, "kv-1.1.7.wasm");
+  await upload(tab, "kv-1.1.8.wasm");
   const candidate = tab.card(/^kv 1\.1/);
   await tab.sees("Ready", candidate.locator("[aria-current]"));
   await tab.checkAccessible();

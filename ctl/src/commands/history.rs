@@ -130,6 +130,8 @@ impl Search {
                 Ok(())
             });
             match end.await? {
+                // A new history may have skipped `first`, and kept the revisions before the skip.
+                End::Compacted(_) if first > floor + 1 => window = i64::MAX,
                 End::Compacted(revision) => self.compacted = Some(revision.max(first)),
                 End::Complete => {
                     self.found.extend(newest.into_iter().rev().filter(is_wanted).take(wanted));

@@ -89,15 +89,16 @@ pub const SNAPSHOT_RESTORE: Command = Command::new(
     flag(
         "extra-buckets",
         Kind::Text,
-        "current",
+        "",
         "which modules and state machines to restore: current (all, unless stale), modules or \
-         all (even if stale), or none",
+         all (even if stale), or none; required if they are stale",
     ),
     flag(
         "bump-revision",
         Kind::Unsigned,
         "",
-        "amount to add to the latest revision and the log index",
+        "amount to add to the latest revision and the log index, instead of skipping all that the \
+         old cluster can have used; 0 makes an exact copy",
     ),
     flag(
         "bump-time",

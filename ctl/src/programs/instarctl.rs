@@ -124,6 +124,12 @@ const PROMOTE: Command = Command::new(
     "Ends a standby for good: `migrate` never writes to it again",
 )
 .group(etcdctl::MAINTENANCE)
+.flags(&[flag(
+    "skip-revisions",
+    Kind::Bool,
+    "",
+    "skip revisions even after a complete migration, because the old cluster has accepted writes since",
+)])
 .run(|invocation| Box::pin(migrate::promote(invocation)));
 
 const REHEARSE: Command = Command::new(

@@ -77,10 +77,16 @@ const DEPLOY: Command = Command::new(
 )
 .examples(&[
     ("instarctl machine deploy", "deploy the project in this directory"),
-    ("instarctl machine deploy --built-in --finalise", "return to the built-in state machine"),
+    ("instarctl machine deploy --built-in --drop-rules", "return to the built-in state machine"),
 ])
 .flags(&[
     BUILT_IN,
+    flag(
+        "drop-rules",
+        Kind::Bool,
+        "",
+        "with --built-in: replace a state machine that has your rules",
+    ),
     YES,
     WITHOUT_MEMBER,
     flag(

@@ -220,6 +220,8 @@ pub const MODULE: Command = Command::new(
     .run(|invocation| Box::pin(module::repair::rollback(invocation))),
     Command::new("acknowledge", "<name>", "Clears the record of a module's missed reactions")
         .run(|invocation| Box::pin(module::repair::acknowledge(invocation))),
+    Command::new("release", "<prefix>", "Allows ordinary keys under a prefix that was a mount")
+        .run(|invocation| Box::pin(module::repair::release(invocation))),
     Command::new("disable", "<name>", "Disables a module, and keeps its private data")
         .run(|invocation| Box::pin(module::disable(invocation))),
     Command::new("remove", "<name>", "Removes a disabled module and its private data")

@@ -132,16 +132,15 @@ impl Store {
         if r.count_only {
             return Ok(RangeResponse { header, count, ..Default::default() });
         }
-        let unsorted = r.sort_order == SortOrder::None as i32
-            || (r.sort_target == SortTarget::Key as i32
-                && r.sort_order == SortOrder::Ascend as i32);
+        let unsorted =
+            r.sort_target == SortTarget::Key as i32 && r.sort_order != SortOrder::Descend as i32;
         let unfiltered = r.min_mod_revision == 0
             && r.max_mod_revision == 0
             && r.min_create_revision == 0
             && r.max_create_revision == 0;
         let mut more = false;
         if r.limit > 0 && unsorted && unfiltered {
-            // etcd fetches one extra key to compute `more`, and sorts it with the others.
+            // etcd fetches one extra key to compute `more`.
             let fetched = r.limit.saturating_add(1);
             if !total_count {
                 count = count.min(fetched);
@@ -182,7 +181,7 @@ impl Store {
     ) -> Result<Vec<RangeResponse>, ExpectedError> {
         check_range_stream(r)?;
         let mut r = r.clone();
-        if r.count_only {
+        if r.count_only || r.sort_target != SortTarget::Key as i32 {
             return Ok(vec![self.execute_range(self.revision, &r, false, true)?]);
         }
         let total_limit = if r.limit == 0 { i64::MAX } else { r.limit };

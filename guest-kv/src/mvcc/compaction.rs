@@ -49,7 +49,7 @@ const HASHED_BYTES_PER_ROW: u32 = 4 << 10;
 
 /// Starts a compaction and returns the new state.
 pub fn begin<T: Tables>(tables: &mut T, state: State, revision: i64) -> Result<State, Rejection> {
-    if revision <= state.compacted {
+    if revision <= state.compacted || super::skips::is_skipped(tables, &state, revision) {
         return Err(Rejection::compacted());
     }
     if revision > state.revision {

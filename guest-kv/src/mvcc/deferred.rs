@@ -92,7 +92,7 @@ pub fn query<T: Tables>(
     query: &[u8],
 ) -> Result<(), Rejection> {
     let mut read = Read::parse(query).map_err(|_| Rejection::malformed())?;
-    range::resolve(view, read.at.main)?;
+    range::resolve(tables, view, read.at.main)?;
     let end = Revision::end_of(read.at.main);
     let mut has_later_changes = false;
     tables.scan(KEY, &read.at.key(), &end.key(), 1, &mut |_, _| {

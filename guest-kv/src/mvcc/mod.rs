@@ -1,6 +1,6 @@
 //! The multi-version key-value store (etcd's server/storage/mvcc and server/etcdserver/txn).
 //!
-//! - Storage format: `revision`, `key_value`, `state`, `index`, `attachments`, `counters`, `usage`.
+//! - Storage format: `revision`, `key_value`, `state`, `index`, `attachments`, `counters`, `usage`, `skips`.
 //! - Reads: `listing`, `range`, `range_stream`, `deferred`, `watch`.
 //! - Writes: `write`, `txn`, `compaction`, `compaction_hash`.
 
@@ -16,6 +16,7 @@ pub mod listing;
 pub mod range;
 pub mod range_stream;
 pub mod revision;
+pub mod skips;
 pub mod state;
 pub mod txn;
 pub mod usage;

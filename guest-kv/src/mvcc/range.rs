@@ -7,9 +7,9 @@ use std::ops::ControlFlow;
 
 use crate::mvcc::index::Entry;
 use crate::mvcc::key_value::KeyValue;
-use crate::mvcc::listing;
 use crate::mvcc::revision::{KEY_LENGTH, Revision};
 use crate::mvcc::state::State;
+use crate::mvcc::{listing, skips};
 use crate::rejection::Rejection;
 use crate::tables::{Answer, KEY, Table, Tables, corrupt};
 use crate::wire;
@@ -60,12 +60,12 @@ impl RangeResult {
 }
 
 /// Validates a requested revision and returns the revision to read at.
-pub fn resolve(view: &State, revision: i64) -> Result<i64, Rejection> {
+pub fn resolve<T: Tables>(tables: &T, view: &State, revision: i64) -> Result<i64, Rejection> {
     if revision > view.revision {
         return Err(Rejection::future_revision());
     }
     let revision = if revision <= 0 { view.revision } else { revision };
-    if revision < view.compacted {
+    if revision < view.compacted || skips::is_skipped(tables, view, revision) {
         return Err(Rejection::compacted());
     }
     Ok(revision)
@@ -79,7 +79,7 @@ pub fn range<T: Tables>(
     request: &Range<'_>,
     purpose: Purpose,
 ) -> Result<RangeResult, Rejection> {
-    let at = Revision::end_of(resolve(view, request.revision)?);
+    let at = Revision::end_of(resolve(tables, view, request.revision)?);
     Ok(range_at(tables, answer, view, (request, at), purpose))
 }
 
@@ -191,39 +191,25 @@ impl<T: Tables> RangeQuery<'_, '_, T> {
         }
     }
 
-    /// The slow path: collects, filters and sorts the keys before appending any row.
+    /// The slow path: collects, filters and sorts all keys before it applies the limit. Without an order, etcd
+    /// sorts only the first keys.
     fn collect_and_sort(&self, answer: &mut impl Answer) -> RangeResult {
         let mut items = Vec::new();
         let keep_keys = self.keys_from_index();
-        let (taken, next) = self.take(self.fetch_limit(), &mut |key, entry| {
-            let key = if keep_keys { key.to_vec() } else { Vec::new() };
-            items.push(Item { key, entry });
+        let (count, _) = self.take(i64::MAX, &mut |key, entry| {
+            if self.passes_filters(&entry) {
+                let key = if keep_keys { key.to_vec() } else { Vec::new() };
+                items.push(Item { key, entry });
+            }
         });
-        let count = self.total(taken, next.as_deref());
-        items.retain(|item| self.passes_filters(&item.entry));
         self.sort(&mut items);
         let limit = usize::try_from(self.request.limit).unwrap_or(0);
-        let mut more = next.is_some() && self.purpose == Purpose::StreamChunk;
-        if limit > 0 && items.len() > limit {
+        let more = limit > 0 && items.len() > limit;
+        if more {
             items.truncate(limit);
-            more = true;
         }
         self.append(answer, &items);
-        RangeResult { count, more, taken: items.len() as i64, next_key: next }
-    }
-
-    /// The number of keys to read before sorting. If a sort target is set without an order, etcd
-    /// reads one key more than the limit and includes it in the sort; so does this. A stream omits
-    /// the extra key, because it must resume after the keys it has sent.
-    fn fetch_limit(&self) -> i64 {
-        let request = self.request;
-        if request.limit <= 0 || !request.has_default_order() || request.has_revision_filters() {
-            return i64::MAX;
-        }
-        match self.purpose {
-            Purpose::Response => request.limit.saturating_add(1),
-            Purpose::StreamChunk => request.limit,
-        }
+        RangeResult { count, more, taken: items.len() as i64, next_key: None }
     }
 
     fn passes_filters(&self, entry: &Entry) -> bool {

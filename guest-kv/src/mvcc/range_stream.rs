@@ -5,9 +5,8 @@
 //! RangeStreamResponse. Only the last message has a header (with the returned revision), `more` and
 //! `count`.
 //!
-//! With sort order NONE and a target other than KEY, etcd sorts each message and resumes after
-//! whichever key ends up last, so it can loop forever. This code also sorts each message, but
-//! resumes after its greatest key.
+//! A range that is sorted by another target than KEY is one message, because a step could resume only after a
+//! key.
 
 use crate::mvcc::listing;
 use crate::mvcc::range::{self, Purpose};
@@ -29,8 +28,8 @@ pub fn step<T: Tables>(
     step: &RangeStreamStep<'_>,
 ) -> Result<(i64, Option<Vec<u8>>), Rejection> {
     let mut chunk = step.range;
-    if chunk.count_only {
-        let found = range::range(tables, answer, view, &chunk, Purpose::StreamChunk)?;
+    if chunk.count_only || chunk.sort_target != request::TARGET_KEY {
+        let found = range::range(tables, answer, view, &chunk, Purpose::Response)?;
         found.append_to(answer);
         return Ok((view.revision, None));
     }

@@ -148,6 +148,9 @@ impl<T: Tables> Checker<'_, '_, T> {
             0 => Ok(()),
             revision if revision > self.view.revision => Err(Rejection::future_revision()),
             revision if revision < self.view.compacted => Err(Rejection::compacted()),
+            revision if super::skips::is_skipped(self.tables, self.view, revision) => {
+                Err(Rejection::compacted())
+            }
             _ => Ok(()),
         }
     }

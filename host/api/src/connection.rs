@@ -9,19 +9,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::FutureExt;
 use h2::server::SendResponse;
 use h2::{Ping, PingPong, Reason, RecvStream};
 use http::Request;
 use http::header::CONTENT_LENGTH;
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use instar_config::logging;
-use instar_env::tunable;
 use instar_net::tls::{Acceptor, ServerStream};
 use instar_raft::status::ClientPolicy;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -36,9 +35,10 @@ use super::http::loopback::Loopback;
 use super::http::{self as endpoints, http2};
 use super::identity::{CertificateName, admits_certificate};
 use super::net::drain::{Draining, Shutdown};
-use super::net::http2::{Inspected, PREFACE, Pings};
+use super::net::http2::{Inspected, Pings};
 use super::net::listener::{Port, Protocols, Transport};
 use super::net::malformed::{self, report_http1};
+use super::net::protocol;
 use super::net::rewind::Rewind;
 use super::net::socket::{ClientStream, HANDSHAKE, begins_handshake, remote};
 use super::net::window::Windows;
@@ -113,7 +113,12 @@ async fn serve_socket<C: Backend>(
         () = has_stopped(&mut stopping) => None,
     };
     let Some(mut stream) = secured else { return };
-    let Some((prefix, is_http2)) = first_bytes(&mut stream, stopping.clone()).await else { return };
+    let first = tokio::select! {
+        biased;
+        first = protocol::first_bytes(&mut stream) => first,
+        () = has_stopped(&mut stopping) => None,
+    };
+    let Some((prefix, is_http2)) = first else { return };
     let is_secure = stream.is_secured();
     if !is_secure && prefix.first() == Some(&HANDSHAKE) {
         // The client reports an HTTP response in place of a handshake more clearly than a reset.
@@ -201,35 +206,6 @@ pub async fn secure(
     Box::pin(acceptor?.accept(stream, remote)).await
 }
 
-/// Reads enough to tell whether this is HTTP/2. Returns `None` on EOF, error, timeout or shutdown.
-async fn first_bytes(
-    stream: &mut ServerStream<ClientStream>,
-    mut stopping: watch::Receiver<bool>,
-) -> Option<(Bytes, bool)> {
-    let read = async {
-        let mut prefix = BytesMut::with_capacity(PREFACE.len());
-        loop {
-            let bytes = prefix.len();
-            if prefix != PREFACE[..bytes.min(PREFACE.len())] {
-                return Some((prefix.freeze(), false));
-            }
-            if bytes == PREFACE.len() {
-                return Some((prefix.freeze(), true));
-            }
-            let mut missing = [0; PREFACE.len()];
-            match stream.read(&mut missing[bytes..]).await {
-                Ok(0) | Err(_) => return None,
-                Ok(count) => prefix.extend_from_slice(&missing[bytes..bytes + count]),
-            }
-        }
-    };
-    tokio::select! {
-        biased;
-        read = timeout(limits::FIRST_BYTES_TIMEOUT, read) => read.ok().flatten(),
-        () = has_stopped(&mut stopping) => None,
-    }
-}
-
 /// Waits until the server accepts calls. Returns false on timeout or shutdown.
 async fn is_open(mut open: watch::Receiver<bool>, stopping: &mut watch::Receiver<bool>) -> bool {
     tokio::select! {
@@ -267,13 +243,8 @@ async fn serve_http1<C: Backend>(
     let handler = hyper::service::service_fn(move |request: Request<Incoming>| {
         endpoints::serve(client.clone(), request.map(RequestBody::Http1))
     });
-    let connection = hyper::server::conn::http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(limits::FIRST_BYTES_TIMEOUT)
-        .max_buf_size(limits::HTTP1_BUFFER_BYTES)
-        .max_headers(limits::HTTP1_HEADERS)
+    let connection = protocol::http1()
         .half_close(has_only_short_calls)
-        .title_case_headers(true)
         .serve_connection(TokioIo::new(io), handler)
         .with_upgrades();
     let mut connection = pin!(connection);
@@ -347,7 +318,8 @@ async fn serve_http2<C: Backend>(
     let shutdown = Shutdown::default();
     let io = client.wrap(io, &settings, &shutdown, &calls);
     let backlog = Arc::new(SendBacklog::new(io.go_away()));
-    let Some(mut connection) = handshake(io, &settings).await else { return };
+    let handshake = protocol::handshake(io, settings.grpc.max_concurrent_streams);
+    let Some(mut connection) = handshake.await else { return };
     let mut keepalive_timeout = pin!(keepalive_timeout(connection.ping_pong(), &settings));
     let mut stopped = pin!(must_close(&mut stopping, socket));
     let mut gate = PollGate::default();
@@ -436,29 +408,6 @@ fn spawn_call<C: Backend>(
     );
     // An `async` block would reserve space for the call's future twice, and copy it.
     tokio::spawn(call.map(move |()| drop(open)));
-}
-
-/// Returns `None` on an error or a timeout.
-fn handshake<T: AsyncRead + AsyncWrite + Unpin>(
-    io: T,
-    settings: &Settings,
-) -> impl Future<Output = Option<h2::server::Connection<T, Bytes>>> + use<T> {
-    let mut builder = h2::server::Builder::new();
-    builder
-        .initial_window_size(limits::CALL_WINDOW_BYTES)
-        .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
-        .max_concurrent_streams(limits::CONCURRENT_CALLS.min(settings.grpc.max_concurrent_streams))
-        .max_header_list_size(limits::HEADER_LIST_BYTES)
-        .max_send_buffer_size(tunable!(limits::SEND_BUFFER_BYTES))
-        .max_pending_accept_reset_streams(limits::CONCURRENT_CALLS as usize)
-        .data_frame_budget(limits::SMALL_FRAMES_BYTES);
-    timeout(limits::FIRST_BYTES_TIMEOUT, builder.handshake(io)).map(|result| match result.ok()? {
-        Ok(connection) => Some(connection),
-        Err(error) => {
-            logging::debug!(%error, "HTTP/2 handshake failed");
-            None
-        }
-    })
 }
 
 /// Returns when the client fails to acknowledge a ping in time.

@@ -192,13 +192,8 @@ pub const LIVE_QUERY_EVALUATIONS: usize = MODULE_QUERIES;
 pub const LIVE_QUERY_CREATION: Duration = Duration::from_secs(1);
 /// The pause after this member could not run an evaluation.
 pub const LIVE_QUERY_RETRY: Duration = Duration::from_millis(200);
-/// How often a live query that depends on the time runs again.
-pub const LIVE_QUERY_CLOCK_INTERVAL: Duration = Duration::from_secs(1);
-/// How far ahead the time is in the run that finds out whether a live query depends on the time: about
-/// a year, and no whole number of minutes, hours or days.
-pub const LIVE_QUERY_TIME_AHEAD: Duration = Duration::from_millis(31_649_477_531);
-/// How often any other live query runs again. Its result may depend on a period that the run with
-/// another time has missed.
-pub const LIVE_QUERY_IDLE_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// The pause after which a live query that may depend on the time runs again. It leaves time for the run, so
+/// that no period of over a second is missed.
+pub const LIVE_QUERY_CLOCK_INTERVAL: Duration = Duration::from_millis(900);
 /// The first pause of the backoffs of live queries. It doubles up to `LIVE_QUERY_CLOCK_INTERVAL`.
 pub const LIVE_QUERY_FIRST_PAUSE: Duration = Duration::from_millis(1);

@@ -260,9 +260,9 @@ impl Applier {
         let keys = self.state.view().table_named(feed::KEYS);
         assert_continues(&applied_state, entries, &commands, &outcomes);
         self.outputs.times.record(applied_state.revision, entries, &outcomes);
+        let membership = membership::after(&self.raft.status, &applied_state, entries, &outcomes);
         let digests = advance(&mut applied_state, entries, &commands, &outcomes);
         let (time_ms, revision) = (applied_state.time_ms, applied_state.revision);
-        let membership = membership::after(&self.raft.status.members, entries, &outcomes, revision);
         if let Some(membership) = &membership {
             applied_state.membership = membership.encode();
         }
@@ -275,7 +275,9 @@ impl Applier {
         self.state.declare(&machine.description().tables).map_err(io::Error::other)?;
         let task_pending = outcomes.last().map(|outcome| outcome.task_pending);
         let applied_index = applied_state.applied_index();
-        let events = self.outputs.feed.collect(&overlay, keys, &outcomes);
+        // After a rebuild, watchers read from storage, which shows whether revisions were skipped.
+        let events =
+            self.outputs.feed.collect(&overlay, keys.filter(|_| derived.is_none()), &outcomes);
         let writes = overlay.into_writes();
         let rows = Waiters::rows_of(&writes);
         if has_modules {
@@ -304,9 +306,7 @@ impl Applier {
         if let Some(membership) = membership {
             membership::publish(&self.raft.status, self.raft.member_id, membership);
         }
-        for observer in &self.observers {
-            observer.applied(&self.state.view(), &outcomes);
-        }
+        self.observers.iter().for_each(|observer| observer.applied(&self.state.view(), &outcomes));
         self.outputs.digests.record(digests);
         if let [entry] = entries {
             // A host command that concerns uploads is always committed alone.

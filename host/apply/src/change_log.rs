@@ -12,6 +12,7 @@ use instar_metrics::metrics;
 use instar_raft::membership::MemberRecord;
 use instar_runtime::{Entry, Outcome};
 use prost::Message;
+use proto::AlarmKind;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmResponse, InternalRaftRequest};
 use proto::instar::kv::{Asker, CompactionProgress};
@@ -62,7 +63,8 @@ impl ChangeLog {
         } else if let Some(alarm) = &request.alarm {
             // The response lists the alarms that the request affected.
             for affected in AlarmResponse::decode(body.clone()).unwrap_or_default().alarms {
-                let (name, from) = (affected.alarm().as_str_name(), hex(affected.member_id));
+                let name = AlarmKind::from_number(affected.alarm).map_or("NONE", AlarmKind::name);
+                let from = hex(affected.member_id);
                 match alarm.action() {
                     AlarmAction::Get => {}
                     AlarmAction::Activate => tracing::warn!(alarm = name, from, "alarm raised"),

@@ -7,10 +7,12 @@
 
 use instar_config::Ruleset;
 use instar_env::RarePath;
+use instar_raft::history;
 use instar_raft::status::MembershipStatus;
 use instar_raft::types::Entry;
 use instar_runtime::{Outcome, Rejection};
 use instar_storage::Overlay;
+use proto::instar::log::BeginHistory;
 use proto::instar::log::host_command::Kind;
 
 use super::command::CommandContext;
@@ -21,7 +23,7 @@ use super::machine::context::MachineContext;
 use super::machine::{auto_rollback, environment, migration, repair, schema};
 use super::module::active::{self, ActiveModules};
 use super::module::{activation, batch, former_mounts, removal};
-use super::{deferred_reads, host_commands, host_table};
+use super::{deferred_reads, host_commands, host_table, skip_revisions};
 
 /// Executes at least the first entry, and at most those before the next barrier. Also returns the
 /// enabled modules after these entries, if they changed. `entries` must not be empty.
@@ -46,6 +48,12 @@ pub(super) fn execute(
             return Ok((migration::execute_step(context, entry, &step)?, None));
         }
         Some(Some(Kind::Repair(it))) => return Ok((repair::execute(context, entry, &it)?, None)),
+        Some(Some(Kind::SkipRevisions(skip))) => skip_revisions::execute(context, entry, skip)?,
+        Some(Some(Kind::BeginHistory(begin @ BeginHistory { skip: Some(skip), .. })))
+            if history::has_effect(members.applied().history, begin) =>
+        {
+            skip_revisions::execute(context, entry, skip)?
+        }
         Some(command) => execute_host_command(context, members, entry, command)?,
         None => {
             let plain = &entries[..modules.plain_entries(entries)];
@@ -151,7 +159,8 @@ fn execute_host_command(
     }
     if changes_mounts && response.is_ok() && context.module_rules().guards_former_mounts {
         let now_ms = host_command_of(entry).map_or(0, |command| command.time_ms);
-        former_mounts::record(&*context.view(), &mut overlay, unmounted.as_deref(), now_ms)?;
+        let (before, rules) = (context.view(), context.module_rules());
+        former_mounts::record(&*before, &mut overlay, unmounted.as_deref(), now_ms, rules)?;
     }
     assert!(response.is_ok() || overlay.entry_is_empty(), "a rejected command writes nothing");
     let mut outcome = Outcome::from_host(response, &mut overlay, revision, context.environment());

@@ -15,7 +15,7 @@ use proto::instar::log::host_command::Kind;
 
 use super::command::{CommandContext, Failed, unknown_command};
 use super::machine::{commands as machine_commands, environment, schema, upgrade};
-use super::module::{commands as module_commands, missed, removal};
+use super::module::{commands as module_commands, former_mounts, missed, removal};
 use super::{auth_state, component_gc, sign_outs, uploads};
 
 /// Executes a host command. A rejected command writes nothing.
@@ -52,6 +52,7 @@ fn try_execute(
         Kind::ConfigureModule(configure) => module_commands::configure(&configure, overlay),
         Kind::DisableModule(disable) => module_commands::disable(&disable, overlay),
         Kind::AcknowledgeReactions(seen) => missed::acknowledge(&seen, overlay),
+        Kind::ReleaseMount(release) => former_mounts::release(&release.prefix, overlay),
         Kind::GrantModule(grant) => module_commands::grant(&grant, overlay),
         Kind::RemoveModule(remove) => removal::begin(&remove, overlay),
         Kind::RemoveModuleStep(step) => removal::execute_step(&step, overlay),
@@ -61,8 +62,10 @@ fn try_execute(
         // The history is no row: the `Applier` records it with the membership.
         Kind::BeginHistory(_) => Ok(()),
         // These run guest code, so `dispatch` executes them.
-        Kind::MigrateStep(_) | Kind::Repair(_) | Kind::CallModule(_) | Kind::FireTimer(_) => {
-            Err(unknown_command().into())
-        }
+        Kind::MigrateStep(_)
+        | Kind::Repair(_)
+        | Kind::SkipRevisions(_)
+        | Kind::CallModule(_)
+        | Kind::FireTimer(_) => Err(unknown_command().into()),
     }
 }

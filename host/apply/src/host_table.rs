@@ -22,6 +22,9 @@ const READY: u8 = 3;
 /// The digest that identifies a component.
 pub type MachineDigest = [u8; 32];
 
+/// The key of the `IndexOffset`.
+pub(crate) const INDEX_OFFSET_ROW: &[u8] = &[35];
+
 /// The record of the active and the previous machine. Both are empty before the first activation.
 pub fn slots(tables: &impl Tables) -> Result<pb::Slots, StorageError> {
     Ok(row(tables, SLOTS_ROW)?.unwrap_or_default())

@@ -38,6 +38,7 @@ mod operation_metrics;
 mod replay;
 pub mod revision_times;
 mod sign_outs;
+mod skip_revisions;
 pub mod stall;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

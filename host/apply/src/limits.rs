@@ -35,7 +35,7 @@ pub const MODULE_CALLS_PER_TXN: usize = 16;
 pub const MODULE_REQUEST_ID_BYTES: usize = 128;
 /// How long the result for a request ID is kept, in replicated time.
 pub const MODULE_REQUEST_ID_MS: u64 = 600_000;
-/// How long puts under a prefix are rejected after it was a mount, in replicated time.
+/// Up to `instar/12`: how long puts under a prefix are rejected after it was a mount, in replicated time.
 pub const MODULE_FORMER_MOUNT_MS: u64 = 600_000;
 /// Such prefixes in a cluster. The oldest is forgotten.
 pub const MODULE_FORMER_MOUNTS: usize = 64;

@@ -4,23 +4,29 @@
 
 use instar_raft::history;
 use instar_raft::membership::AppliedMembership;
-use instar_raft::status::{EvictionReason, MemberStatus, MembershipStatus};
+use instar_raft::status::{EvictionReason, MemberStatus};
 use instar_raft::types::{self, Entry, StoredMembership};
 use instar_runtime::Outcome;
+use instar_storage::AppliedState;
 
 use super::change_log::log_membership;
 use super::entries::command_of;
 
-/// The membership and history after a batch that ends at `revision`, or `None` if it changes neither.
+/// The membership and history after a batch that follows `applied`, or `None` if it changes neither.
 pub(super) fn after(
-    members: &MembershipStatus,
+    status: &MemberStatus,
+    applied: &AppliedState,
     entries: &[Entry],
     outcomes: &[Outcome],
-    revision: u64,
 ) -> Option<AppliedMembership> {
     let mut changed = None;
-    let before = || (*members.applied()).clone();
+    let before = || (*status.members.applied()).clone();
+    let mut leader = applied.applied.map(|last| (last.term, last.leader_id));
     for entry in entries {
+        let own = (entry.log_id.leader_id.term, entry.log_id.leader_id.node_id);
+        if leader.replace(own) != Some(own) {
+            changed.get_or_insert_with(before).note_first_entry(entry.log_id);
+        }
         if let Some(membership) = types::membership(entry) {
             let next = StoredMembership::new(Some(entry.log_id), membership.clone());
             changed.get_or_insert_with(before).advance(next);
@@ -30,7 +36,7 @@ pub(super) fn after(
                 let membership = changed.get_or_insert_with(before);
                 // A store that has never been written to is at revision 1.
                 membership.history =
-                    Some(history::begun(membership.history, begin, revision.max(1)));
+                    Some(history::begun(membership.history, begin, applied.revision.max(1)));
             }
         }
     }

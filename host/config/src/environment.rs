@@ -25,7 +25,7 @@ pub enum Environment {
     V10,
     V11,
     V12,
-    /// Adds the record of an upgrade's progress, and sign-outs.
+    /// Adds the record of an upgrade's progress, sign-outs, skipped revisions, and former mounts that last.
     V13,
 }
 

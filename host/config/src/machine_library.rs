@@ -5,12 +5,13 @@
 pub const UNRECORDED: &str = "1.0.5 or older";
 
 /// Each version after the first that a project could have, and what it brings.
-const CHANGES: [(&str, &str); 5] = [
+const CHANGES: [(&str, &str); 6] = [
     ("1.0.3", "requests that delete over 4 million keys"),
     ("1.0.4", "much faster compactions"),
     ("1.0.5", "tenants and faster permission checks"),
     ("1.0.6", "compactions that cost only what they remove and fair shares for costly writes"),
     ("1.0.7", "leases that stay with their holders when modules attach keys"),
+    ("1.0.8", "right results for a sort without an order, and for a read at a skipped revision"),
 ];
 
 pub const NEWEST: &str = CHANGES[CHANGES.len() - 1].0;

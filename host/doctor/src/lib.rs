@@ -2,6 +2,7 @@
 //! into findings with advice, and do no I/O.
 
 mod archive;
+mod backup;
 mod components;
 mod disks;
 mod finding;
@@ -13,6 +14,7 @@ mod tenants;
 mod zones;
 
 pub use archive::archive;
+pub use backup::backup;
 pub use components::components;
 pub use disks::disks;
 pub use finding::{CheckError, Finding, failed, not_checked, ranked};

@@ -114,14 +114,17 @@ fn alarms(cluster: &ClusterStatus) -> Vec<Alarm<'_>> {
 impl Alarm<'_> {
     /// Whether it takes this member out of service.
     fn stops(&self, member: &MemberStatus) -> bool {
-        self.kind != AlarmKind::NoSpace.name() && self.members.contains(&id(member))
+        let serving = [AlarmKind::NoSpace, AlarmKind::LostWrites].map(AlarmKind::name);
+        !serving.contains(&self.kind) && self.members.contains(&id(member))
     }
 
     /// `None` for a stall that each stalled member explains itself.
     fn finding(&self, cluster: &ClusterStatus) -> Option<Finding> {
         let find = |wanted: &u64| cluster.members.iter().find(|member| id(member) == *wanted);
         let explains = |it: &MemberStatus| it.status.iter().flat_map(own_errors).next().is_some();
-        let advice = if self.kind != AlarmKind::Stalled.name() {
+        let advice = if self.kind == AlarmKind::LostWrites.name() {
+            proto::LOST_WRITES_ADVICE
+        } else if self.kind != AlarmKind::Stalled.name() {
             "see `alarm list`; fix the cause, then run `alarm disarm`"
         } else if self.members.iter().all(|member| find(member).is_some_and(explains)) {
             return None;

@@ -3,15 +3,22 @@
 use bolt::Source;
 use instar_config::InitialCluster;
 use instar_storage::{DataDirError, NewMember, RestorePoint};
+use proto::instar::log::History;
+use proto::instar::log::history::Origin;
 
 use crate::backup::{self, Backup, BackupError, BoxError, Extra, ExtraSelection, OrphanedKey};
+
+/// What a restore without a bump adds to the log index. Modules of a cluster that stays in the previous
+/// release's environment see no other skip.
+const INDEX_BUMP: u64 = 1_000_000_000;
 
 /// A restore of one backup for members of one cluster.
 pub struct Restore<'a> {
     pub cluster: &'a InitialCluster,
     pub members: &'a [NewMember<'a>],
-    /// The amount to add to the latest revision and the log index.
-    pub bump: u64,
+    /// The amount to add to the latest revision and the log index. Without it, the new cluster's first
+    /// leader skips all that the old cluster can have issued.
+    pub bump: Option<u64>,
     /// The amount to add to replicated time.
     pub bump_ms: u64,
     pub extra_buckets: ExtraSelection,
@@ -45,13 +52,21 @@ impl Restore<'_> {
             ExtraSelection::None => None,
             _ => backup.extra()?,
         };
-        let (index, time_ms) = backup.position(found.as_ref(), self.bump, self.bump_ms)?;
-        let mut position = RestorePoint { index, time_ms, ..RestorePoint::default() };
-        if let Some(Extra { manifest, .. }) = &found {
+        let bump = self.bump.unwrap_or(INDEX_BUMP);
+        let (index, time_ms) = backup.position(found.as_ref(), bump, self.bump_ms)?;
+        let manifest = found.as_ref().map(|extra| &extra.manifest);
+        let history = History {
+            id: 0,
+            origin: Origin::Restored.into(),
             // The ID only names the ancestor, so a backup with a malformed one is still restored.
-            position.history_id = u64::from_str_radix(&manifest.history, 16).unwrap_or(0);
-            position.revision = manifest.revision;
-        }
+            ancestor_id: manifest
+                .and_then(|it| u64::from_str_radix(&it.history, 16).ok())
+                .unwrap_or(0),
+            revision: manifest.map_or_else(|| backup.revision(), |it| Ok(it.revision))?,
+            skips_revisions: self.bump.is_none(),
+            ancestor_term: backup.term()?,
+        };
+        let position = RestorePoint { index, time_ms, history: Some(history) };
         let kept = found.clone().and_then(|found| found.select(self.extra_buckets));
         let mut tables = backup::tables();
         tables.extend(kept.iter().flat_map(Extra::added_tables));
@@ -64,7 +79,7 @@ impl Restore<'_> {
                 builder.keep_first_machine(component)?;
             }
             let mut sink = |table, key: &[u8], value: &[u8]| Ok(builder.put(table, key, value)?);
-            let restored = backup.restore(self.bump, &mut sink)?;
+            let restored = backup.restore(self.bump.unwrap_or(0), &mut sink)?;
             (self.confirm)()?;
             report.revision = restored.revision;
             report.orphans = restored.orphans;

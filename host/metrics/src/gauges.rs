@@ -32,6 +32,7 @@ pub struct Gauges {
     pub db_size_in_use_bytes: u64,
     pub state_file_bytes: u64,
     pub disk: DiskGauges,
+    pub backup_age_s: u64,
     pub quota_bytes: i64,
     /// The other members.
     pub peers: Vec<u64>,
@@ -56,6 +57,8 @@ pub struct DiskGauges {
     pub refuses_writes: bool,
     /// Whether the file system gives the reserve's files no space.
     pub lacks_reserve: bool,
+    /// Whether the log or the state is on Btrfs without copy-on-write.
+    pub lacks_checksums: bool,
     pub used_bytes: Vec<(&'static str, u64)>,
 }
 
@@ -114,9 +117,11 @@ pub(super) struct SampledGauges {
     debugging_size: IntGauge,
     size_in_use: IntGauge,
     state_file: IntGauge,
+    backup_age: IntGauge,
     disk_free: IntGauge,
     disk_reserve: IntGauge,
     disk_lacks_reserve: IntGauge,
+    disk_lacks_checksums: IntGauge,
     disk_room: IntGauge,
     disk_full: IntGauge,
     disk_used: IntGaugeVec,
@@ -154,9 +159,11 @@ impl SampledGauges {
             debugging_size: to.gauge("etcd_debugging_mvcc_db_total_size_in_bytes", "Total size of the underlying database physically allocated in bytes."),
             size_in_use: to.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Total size of the underlying database logically in use in bytes."),
             state_file: to.gauge("instar_state_file_bytes", "Disk space that the state file occupies."),
+            backup_age: to.gauge("instar_backup_age_seconds", "The time since this member last sent a backup, or since the archive last had all of its writes. Without either, the time since its first start."),
             disk_free: to.gauge("instar_disk_free_bytes", "Free bytes on the disk of the data directory, or on the disk of the log if that has fewer; -1 if unknown."),
             disk_reserve: to.gauge("instar_disk_reserve_bytes", "Disk space that is kept for deletes, compactions and restarts; 0 if the size of the disk is unknown."),
             disk_lacks_reserve: to.gauge("instar_disk_lacks_reserve", "1 if the file system gives the reserve's files no space, so that other programs can take the reserve."),
+            disk_lacks_checksums: to.gauge("instar_disk_lacks_checksums", "1 if the log or the state is on Btrfs without copy-on-write, so that a mirror can return old data."),
             disk_room: to.gauge("instar_disk_room_bytes", "Disk space for new data: what is free or reusable, minus the reserve. Negative while the reserve is in use."),
             disk_full: to.gauge("instar_disk_refuses_writes", "1 while writes that add data are refused, because the leader or a quorum has no disk space."),
             disk_used: to.gauges("instar_disk_used_bytes", "Disk space in use, by what holds it.", &["holder"]),
@@ -199,8 +206,10 @@ impl SampledGauges {
         self.debugging_size.set(number(sample.db_size_bytes));
         self.size_in_use.set(number(sample.db_size_in_use_bytes));
         self.state_file.set(number(sample.state_file_bytes));
+        self.backup_age.set(number(sample.backup_age_s));
         self.disk_free.set(sample.disk.free_bytes.map_or(-1, number));
         self.disk_lacks_reserve.set(sample.disk.lacks_reserve.into());
+        self.disk_lacks_checksums.set(sample.disk.lacks_checksums.into());
         self.disk_reserve.set(number(sample.disk.reserve_bytes));
         self.disk_room.set(sample.disk.room_bytes);
         self.disk_full.set(sample.disk.refuses_writes.into());

@@ -1,5 +1,8 @@
 //! Assigns a history ID (`instar_raft::history`) to a new, restored or upgraded cluster. The ID
 //! distinguishes a cluster from its restored copies.
+//!
+//! Invariant: a restored cluster serves no client and fires no timer before its history has begun, because
+//! those would get revisions that the old history has used.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +12,7 @@ use instar_apply::machine::environment;
 use instar_config::{Environment, logging};
 use instar_env::tick;
 use instar_raft::history;
+use instar_raft::status::MemberStatus;
 use instar_storage::Views;
 
 use super::Node;
@@ -18,14 +22,27 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs on the Raft runtime until the history has an ID.
 pub async fn begin(node: Arc<Node>, views: Views) {
-    while node.status.members.applied().history.is_none_or(|history| history.id == 0) {
-        if node.status.leader.leads() && is_served(&views) {
-            let command = history::begin_command(false);
+    while let current = node.status.members.applied().history
+        && current.is_none_or(|history| history.id == 0)
+    {
+        let has_term = history::term_to_begin(current, node.status.leader.term()).is_none();
+        if node.status.leader.leads() && has_term && (current.is_some() || is_served(&views)) {
+            let skip = current.filter(|it| it.skips_revisions).map(|_| history::skip_now());
+            let command = history::begin_command(false, skip);
             if let Err(error) = node.own_handle().propose_for_host(command).await {
                 logging::debug!(%error, "the history has not begun yet");
             }
         }
         tick::sleep(INTERVAL).await;
+    }
+}
+
+/// Waits until the history of a restored cluster has begun on this member.
+pub(crate) async fn wait_begun(status: &MemberStatus) {
+    while let applied_index = status.indices.applied()
+        && history::is_pending(status.members.applied().history)
+    {
+        status.indices.wait_applied(applied_index + 1).await;
     }
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod lease_queries;
 mod limits;
 pub mod load;
 pub(crate) mod local_queries;
+pub mod lost_writes_alarm;
 pub(crate) mod module_timers;
 pub mod open_state;
 mod peer_handler;
@@ -97,6 +98,8 @@ pub struct Node {
     machines: Arc<ComponentRegistry>,
     /// Held while the state is defragmented.
     defragmenting: tokio::sync::Mutex<()>,
+    /// The directory with the member's files.
+    directory: std::path::PathBuf,
     handles: Arc<Handles>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     ttl_batches: mpsc::Sender<TtlBatch>,
@@ -117,11 +120,10 @@ impl Node {
     ) -> Result<Arc<Self>, StartError> {
         let views = replica.views();
         let machines = replica.machines.clone();
-        let log_state = log.1.clone();
+        let (log_state, directory) = (log.1.clone(), options.raft.directory.clone());
         let (builder, log_thread) = ConsensusBuilder::new(options.raft, log, views.clone())?;
         let shared = builder.shared();
-        let status = shared.status.clone();
-        let handles = shared.handles.clone();
+        let (status, handles) = (shared.status.clone(), shared.handles.clone());
         let module_timers = module_timers::ModuleTimers::new(shared, views.clone());
         let first_machine = machines.first().unwrap_or_default();
         let origin = upgrade::Origin::of(builder.options(), shared, &log_state, &first_machine);
@@ -137,6 +139,7 @@ impl Node {
         let (load_sender, load_requests) = mpsc::channel(limits::LOAD_REQUESTS);
         let handler = NodePeerHandler {
             digests: digests.clone(),
+            status: status.clone(),
             views: views.clone(),
             reader: Mutex::new(machines.reader()),
             local_queries: LocalQueries::new(views.clone(), machines.clone(), &status),
@@ -169,6 +172,7 @@ impl Node {
             waiters,
             times,
             upgrade,
+            directory,
             handles,
             threads: Mutex::new(vec![log_thread, thread]),
             ttl_batches,
@@ -231,6 +235,7 @@ impl Node {
         self.status.leader.wait_reached().await;
         self.raft.wait_published().await;
         self.raft.wait_vote().await;
+        history::wait_begun(&self.status).await;
         self.upgrade.finish_start().await;
     }
 

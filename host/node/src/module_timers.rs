@@ -54,6 +54,7 @@ impl ModuleTimers {
     }
 
     pub async fn run(self) {
+        crate::history::wait_begun(&self.status).await;
         let mut firing = FuturesUnordered::new();
         let mut busy = BTreeSet::new();
         loop {

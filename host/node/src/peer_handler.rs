@@ -28,6 +28,7 @@ pub type LoadRequests = mpsc::Receiver<(pb::LoadRequest, oneshot::Sender<pb::Loa
 
 pub struct NodePeerHandler {
     pub digests: Arc<RecentDigests>,
+    pub status: Arc<instar_raft::status::MemberStatus>,
     pub views: Views,
     /// Peers send few queries, so one instance is enough.
     pub reader: Mutex<ActiveQuerier>,
@@ -42,6 +43,9 @@ pub struct NodePeerHandler {
 
 impl PeerHandler for NodePeerHandler {
     fn digests(&self, indices: &[u64]) -> Vec<pb::Digest> {
+        if !crate::peer_queries::has_leaders_log(&self.status, &self.views) {
+            return Vec::new();
+        }
         self.digests.find(indices).iter().map(|digest| digest.to_pb()).collect()
     }
 

@@ -23,6 +23,13 @@ pub async fn compare_digests(
     digests::compare(&own, voters.contains(&raft.member_id()), voters.len(), &responses)
 }
 
+/// Whether the last applied entry is of the latest known leader. Until then, another digest may only mean that
+/// the cluster has lost this member's entries, which is no corruption.
+pub fn has_leaders_log(status: &MemberStatus, views: &instar_storage::Views) -> bool {
+    let applied = views.latest().applied_state().applied;
+    status.leader.id().is_some() && applied.is_some_and(|last| last.term == status.leader.term())
+}
+
 /// Whether another voter has applied the entry at `index`, which is committed.
 pub async fn has_peer_applied(raft: &Consensus, status: &MemberStatus, index: u64) -> bool {
     // A peer keeps only its latest digests, and may be anywhere up to the committed index.

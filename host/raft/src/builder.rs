@@ -22,6 +22,7 @@ use super::error::StartError;
 use super::eviction::detect_removal;
 use super::handle::{RaftChannels, RaftHandles, ReadIndexBatch};
 use super::joining::admission::Admission;
+use super::log::commit_file;
 use super::log::flush_callbacks::FlushCallbacks;
 use super::log::force_new_cluster::force_new_cluster;
 use super::log::recovery::{begin_log, purge_superseded, recover};
@@ -159,6 +160,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let retention =
             Retention::new(raft.clone(), log.clone(), peers.clone(), views.clone(), &options);
         tokio::spawn(retention.run());
+        tokio::spawn(commit_file::keep_current(options.directory.clone(), log.clone()));
 
         let admission = Admission {
             settings: options.auto_join.clone(),
@@ -242,6 +244,8 @@ fn prepare_log(
     let (applied, _) = applied_state(views.latest().applied_state())?;
     let recovered = recover(&log, state)?;
     let mut recovered = purge_superseded(&mut log, recovered, applied)?;
+    let recorded = commit_file::read(&options.directory, &log)?;
+    recovered.committed = recovered.committed.max(applied).max(recorded);
     if options.force_new_cluster {
         recovered = force_new_cluster(&mut log, recovered, own_id, applied, membership)?;
     }

@@ -43,6 +43,8 @@ pub struct RaftOptions {
     pub kept_bytes: u64,
     /// The size of the newest entries that are cached in memory.
     pub log_cache_bytes: usize,
+    /// The directory with the member's files.
+    pub directory: PathBuf,
     /// The directory for snapshots that are being sent or received.
     pub snapshot_directory: PathBuf,
     /// The number of client runtimes.

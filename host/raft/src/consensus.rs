@@ -335,6 +335,9 @@ impl Consensus {
                 EvictionReason::RemovedByForce => ExitReason::RemovedByForce,
                 EvictionReason::LostData => ExitReason::Disowned,
                 EvictionReason::LostEntry(index) => ExitReason::LostEntry(index),
+                EvictionReason::HasLostWrites { leader_committed } => {
+                    ExitReason::HasLostWrites { leader_committed }
+                }
                 EvictionReason::NeverJoined => ExitReason::NeverJoined,
             },
         }

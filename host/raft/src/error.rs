@@ -71,6 +71,10 @@ pub enum ExitReason {
     Disowned,
     /// Its log lacks the entry with this index, which it has acknowledged.
     LostEntry(u64),
+    /// It has committed entries that its leader lacks. That leader has committed up to this index.
+    HasLostWrites {
+        leader_committed: u64,
+    },
     /// With `--auto-join`: the member was admitted, but has received no data, and no leader connects to it.
     NeverJoined,
     /// An operator removed it from the cluster.

@@ -7,21 +7,71 @@
 //! restored from. During that time, only the *data incarnations* (the random IDs of the members' data
 //! directories) keep other clusters out (`peer_service::identity`).
 //!
+//! A history that leaves another one must not reuse its revisions, log indices or terms. Nobody knows how far
+//! the other history got, so the new numbers come from the clock, which runs faster than any of them.
+//!
 //! Invariant: once a member has a history ID, only a forced `BeginHistory` changes it.
 
 use prost::Message;
 use proto::instar::log::history::Origin;
 use proto::instar::log::host_command::Kind;
-use proto::instar::log::{BeginHistory, History, HostCommand};
+use proto::instar::log::{BeginHistory, History, HostCommand, SkipRevisions};
 
+use super::clock::wall_time_ms;
 use super::types::Command;
 
 /// No encoded `BeginHistory` is longer, so longer commands need not be decoded.
-const COMMAND_BYTES_MAX: usize = 16;
+const COMMAND_BYTES_MAX: usize = 32;
+/// A clock outside the years 2023 to 2112 counts as the nearer bound. Up to the end of that range, revisions
+/// stay far below 2^53, which is the limit of exact numbers in JavaScript.
+const CLOCK_MS: (u64, u64) = (1_700_000_000_000, (1 << 52) / 1_000);
+/// The least that a revision or an index rises by.
+const MIN_SKIP: u64 = 1_000_000;
+/// What it rises by if it is more than `CLOCK_TOLERANCE` ahead of the clock, which then says nothing.
+const SKIP_WITHOUT_CLOCK: u64 = 1_000_000_000;
+const CLOCK_TOLERANCE: u64 = 60_000_000;
+/// A term rises by at least this much.
+const MIN_TERM_SKIP: u64 = 1_000;
+
+/// The revision or index that follows `last` after a skip: normally the time in microseconds.
+pub fn skipped_to(last: u64, skip: SkipRevisions) -> u64 {
+    let clock = skip.wall_time_ms.clamp(CLOCK_MS.0, CLOCK_MS.1) * 1_000;
+    let is_clock_behind = last > clock + CLOCK_TOLERANCE;
+    clock.max(last.saturating_add(if is_clock_behind { SKIP_WITHOUT_CLOCK } else { MIN_SKIP }))
+}
+
+pub fn skip_now() -> SkipRevisions {
+    SkipRevisions { wall_time_ms: wall_time_ms() }
+}
+
+/// The first term of a history that leaves another in the term `last`: normally the time in milliseconds.
+pub(crate) fn term_after(last: u64) -> u64 {
+    wall_time_ms().min(CLOCK_MS.1).max(lowest_term_after(last))
+}
+
+fn lowest_term_after(last: u64) -> u64 {
+    last.saturating_add(MIN_TERM_SKIP).max(CLOCK_MS.0)
+}
+
+/// Whether this is the history of a restored cluster that must not serve or write yet.
+pub fn is_pending(history: Option<History>) -> bool {
+    history.is_some_and(|history| history.id == 0)
+}
+
+/// The term in which a restored history must begin, if a leader's `term` is too low for that.
+pub fn term_to_begin(history: Option<History>, term: u64) -> Option<u64> {
+    let last = history.filter(|history| history.id == 0)?.ancestor_term;
+    (term < lowest_term_after(last)).then(|| term_after(last))
+}
+
+/// Whether a command begins a history, instead of repeating an earlier command.
+pub fn has_effect(current: Option<History>, begin: BeginHistory) -> bool {
+    begin.is_forced || current.is_none_or(|current| current.id == 0)
+}
 
 /// A command that begins a history with a new ID.
-pub fn begin_command(is_forced: bool) -> Kind {
-    Kind::BeginHistory(BeginHistory { id: rand::random_range(1..=u64::MAX), is_forced })
+pub fn begin_command(is_forced: bool, skip: Option<SkipRevisions>) -> Kind {
+    Kind::BeginHistory(BeginHistory { id: rand::random_range(1..=u64::MAX), is_forced, skip })
 }
 
 pub fn as_begin(command: &Command) -> Option<BeginHistory> {
@@ -34,17 +84,18 @@ pub fn as_begin(command: &Command) -> Option<BeginHistory> {
     }
 }
 
-/// The history after a command that is applied at this revision.
+/// The history after a command that finds the store at this revision.
 pub fn begun(current: Option<History>, begin: BeginHistory, revision: u64) -> History {
     let new = |origin: Origin, ancestor_id| History {
         id: begin.id,
         origin: origin.into(),
         ancestor_id,
         revision,
+        ..History::default()
     };
     match current {
         None => new(Origin::First, 0),
-        Some(restored) if restored.id == 0 => History { id: begin.id, ..restored },
+        Some(restored) if restored.id == 0 => History { id: begin.id, ..lineage(&restored) },
         Some(current) if begin.is_forced => new(Origin::Forced, current.id),
         Some(current) => current,
     }
@@ -55,7 +106,12 @@ pub fn are_foreign(one: &History, other: &History) -> bool {
     if one.id != 0 && other.id != 0 {
         return one.id != other.id;
     }
-    History { id: 0, ..*one } != History { id: 0, ..*other }
+    lineage(one) != lineage(other)
+}
+
+/// Only the fields that say where a history comes from.
+fn lineage(&History { origin, ancestor_id, revision, .. }: &History) -> History {
+    History { origin, ancestor_id, revision, ..History::default() }
 }
 
 /// Whether `history` was restored or forced from `ancestor`. An ancestor without an ID never matches,
@@ -70,6 +126,9 @@ pub fn describe(history: &History) -> String {
     let name = if *id == 0 { "a new history".to_owned() } else { format!("history {id:016x}") };
     match history.origin() {
         Origin::First => name,
+        Origin::Restored if *ancestor_id == 0 => {
+            format!("{name} (restored at revision {revision})")
+        }
         Origin::Restored => {
             format!("{name} (restored from history {ancestor_id:016x} at revision {revision})")
         }
@@ -84,11 +143,11 @@ mod tests {
     use super::*;
 
     fn begin(id: u64, is_forced: bool) -> BeginHistory {
-        BeginHistory { id, is_forced }
+        BeginHistory { id, is_forced, skip: None }
     }
 
     fn restored(ancestor_id: u64, revision: u64) -> History {
-        History { id: 0, origin: Origin::Restored.into(), ancestor_id, revision }
+        History { origin: Origin::Restored.into(), ancestor_id, revision, ..History::default() }
     }
 
     #[test]
@@ -119,8 +178,35 @@ mod tests {
     }
 
     #[test]
+    fn skip_follows_the_clock_and_survives_a_wrong_one() {
+        const NOW_MS: u64 = 1_800_000_000_000;
+        let after = |last, wall_time_ms| skipped_to(last, SkipRevisions { wall_time_ms });
+        let first = after(5, NOW_MS);
+        assert_eq!(first, NOW_MS * 1_000);
+        for backup in [5, first + 9] {
+            assert_eq!(after(backup, NOW_MS + 2_000), first + 2_000_000, "whatever the backup");
+        }
+        assert_eq!(after(first, NOW_MS), first + MIN_SKIP);
+        assert_eq!(after(5, 0), CLOCK_MS.0 * 1_000);
+        assert_eq!(after(first, 0), first + SKIP_WITHOUT_CLOCK);
+        assert!(after(after(5, u64::MAX), u64::MAX) < 1 << 53);
+    }
+
+    #[test]
+    fn restored_history_raises_its_term_once() {
+        for ancestor_term in [7, 1 << 60] {
+            let history = Some(History { ancestor_term, ..restored(1, 50) });
+            let term = term_to_begin(history, 1).expect("a higher term");
+            assert!(term > ancestor_term && term_to_begin(history, term).is_none());
+            assert_eq!(term_to_begin(Some(begun(history, begin(2, false), 50)), 1), None);
+        }
+    }
+
+    #[test]
     fn command_is_recognised() {
-        let Kind::BeginHistory(expected) = begin_command(true) else { panic!("another kind") };
+        let Kind::BeginHistory(expected) = begin_command(true, Some(skip_now())) else {
+            panic!("another kind")
+        };
         assert_eq!(as_begin(&Command::of_host(Kind::BeginHistory(expected))), Some(expected));
         assert_eq!(as_begin(&Command::default()), None);
     }

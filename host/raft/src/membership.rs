@@ -16,7 +16,9 @@ use prost::Message;
 use proto::instar::log::History;
 use thiserror::Error;
 
-use super::types::{self, DecodeError, Member, MemberAttributes, Membership, StoredMembership};
+use super::types::{
+    self, DecodeError, LogId, Member, MemberAttributes, Membership, StoredMembership,
+};
 use crate::limits;
 
 /// The share of the leader's log that a learner needs for promotion: etcd's
@@ -30,6 +32,9 @@ pub struct AppliedMembership {
     /// These IDs are never reused.
     pub removed: BTreeSet<u64>,
     pub history: Option<History>,
+    /// The first entry of each of the latest leaders. They show a member that gets this state whether its
+    /// committed entries belong to it (`log::lost_entries`).
+    pub first_entries: Vec<LogId>,
 }
 
 impl AppliedMembership {
@@ -38,14 +43,23 @@ impl AppliedMembership {
         let message = proto::instar::log::StoredMembership::decode(row.clone())?;
         let removed = message.removed_member_ids.iter().copied().collect();
         let history = message.history;
-        Ok(Self { stored: types::stored_membership_from_pb(message)?, removed, history })
+        let first_entries = message.first_entries.iter().map(|id| types::log_id_from_pb(*id));
+        let first_entries = first_entries.collect::<Result<_, _>>()?;
+        let stored = types::stored_membership_from_pb(message)?;
+        Ok(Self { stored, removed, history, first_entries })
     }
 
     pub fn encode(&self) -> Bytes {
         let mut message = types::stored_membership_to_pb(&self.stored);
         message.removed_member_ids = self.removed.iter().copied().collect();
         message.history = self.history;
+        message.first_entries = self.first_entries.iter().map(types::log_id_to_pb).collect();
         message.encode_to_vec().into()
+    }
+
+    pub fn note_first_entry(&mut self, log_id: LogId) {
+        self.first_entries.push(log_id);
+        self.first_entries.drain(..self.first_entries.len().saturating_sub(limits::KNOWN_LEADERS));
     }
 
     /// Switches to the next membership, and records the members missing from it as removed.

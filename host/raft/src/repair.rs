@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use instar_config::Url;
@@ -162,6 +163,37 @@ impl StartRepair {
         directory: &Path,
         (log, log_state): &mut (Log, LogState),
     ) -> Result<u64, RepairError> {
+        let purged_index = log_state.purged.as_ref().map_or(0, |(index, _)| *index);
+        let Fetched { file, last } = self.fetch(log, purged_index).await?;
+        // Align the log first. After a crash between the two steps the state is still damaged, so
+        // the repair runs again.
+        align_log(log, log_state, last)?;
+        *log_state = log.state();
+        State::replace_with_received(directory, file.path())?;
+        Ok(last.index)
+    }
+
+    /// Like `attempt`, for a member whose committed entries the cluster has lost. It takes a state that has
+    /// applied `min_index`, and keeps only the vote of its log. The caller must open the log again.
+    pub async fn attempt_with_new_log(
+        &self,
+        directory: &Path,
+        (log, log_state): &(Log, LogState),
+        min_index: u64,
+    ) -> Result<u64, RepairError> {
+        let Fetched { file, last } = self.fetch(log, min_index).await?;
+        let vote = vote_for(log_state, last)?.or_else(|| log_state.vote.clone());
+        let purge_through = Some((last.index, types::log_id_to_row(&last)));
+        // After a crash between the two steps, the member finds the conflict or the gap in its state again.
+        instar_storage::replace_log(
+            directory,
+            &LogBatch { purge_through, vote, ..LogBatch::default() },
+        )?;
+        State::replace_with_received(directory, file.path())?;
+        Ok(last.index)
+    }
+
+    async fn fetch(&self, log: &Log, min_index: u64) -> Result<Fetched, RepairError> {
         let (membership, ids) = self.find_members().await?;
         let status = Arc::new(MemberStatus::with_budget(0, log.budget().clone()));
         status.members.set_latest(Arc::new(StoredMembership::new(None, membership)));
@@ -172,14 +204,7 @@ impl StartRepair {
             self.snapshot_directory.clone(),
             self.connector.clone(),
         );
-        let purged_index = log_state.purged.as_ref().map_or(0, |(index, _)| *index);
-        let Fetched { file, last } = fetch(&peers, &ids, purged_index).await?;
-        // Align the log first. After a crash between the two steps the state is still damaged, so
-        // the repair runs again.
-        align_log(log, log_state, last)?;
-        *log_state = log.state();
-        State::replace_with_received(directory, file.path())?;
-        Ok(last.index)
+        fetch(&peers, &ids, min_index).await
     }
 
     /// The membership according to the first peer that responds, and the other members' IDs in the
@@ -235,15 +260,19 @@ fn align_log(log: &mut Log, log_state: &LogState, last: LogId) -> Result<(), Rep
     if own == Some(last) {
         return Ok(());
     }
-    let voted = log_state.vote.as_ref().map(types::vote_from_row).transpose()?;
-    let is_older = voted.is_none_or(|voted| voted.leader_id < last.leader_id);
-    let vote = Vote { leader_id: last.leader_id, committed: true };
     Ok(log.write(&LogBatch {
         truncate_from: Some(last.index),
         purge_through: Some((last.index, types::log_id_to_row(&last))),
-        vote: is_older.then(|| types::vote_to_row(&vote)),
+        vote: vote_for(log_state, last)?,
         ..LogBatch::default()
     })?)
+}
+
+/// The row of a vote for the leader of `last`, unless the log has a higher one.
+fn vote_for(log_state: &LogState, last: LogId) -> Result<Option<Bytes>, RepairError> {
+    let voted = log_state.vote.as_ref().map(types::vote_from_row).transpose()?;
+    let is_older = voted.is_none_or(|voted| voted.leader_id < last.leader_id);
+    Ok(is_older.then(|| types::vote_to_row(&Vote { leader_id: last.leader_id, committed: true })))
 }
 
 #[cfg(test)]

@@ -315,7 +315,7 @@ pub fn stored_membership_to_pb(stored: &StoredMembership) -> pb::StoredMembershi
         log_id: stored.log_id().as_ref().map(log_id_to_pb),
         membership: Some(membership_to_pb(stored.membership())),
         removed_member_ids: Vec::new(),
-        history: None,
+        ..pb::StoredMembership::default()
     }
 }
 

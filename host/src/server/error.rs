@@ -61,6 +61,17 @@ pub enum ServerError {
          the leader: the data directory is an older copy, or the disk has lost writes; {REPLACE_MEMBER}"
     )]
     LostEntry(u64),
+    #[error("this member has writes that the cluster has lost")]
+    HasLostWrites { leader_committed: u64 },
+    #[error(
+        "this member has writes that the cluster has lost, and cannot save them: {0}; its files are \
+         unchanged, so free space for a backup, and start it again"
+    )]
+    LostWritesNotSaved(instar_node::backup::SnapshotError),
+    #[error(
+        "this member has saved writes that the cluster has lost, but has no new state yet: {0}"
+    )]
+    NotReplaced(RepairError),
     #[error("this member was admitted, but has received nothing from the cluster")]
     NeverJoined,
     #[error(transparent)]

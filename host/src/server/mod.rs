@@ -67,26 +67,36 @@ pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<()
     await_own_names(&config)?;
     let _temporary = TemporaryDirectory::create(&config)?;
     let mut signals = StopSignals::default();
-    let mut eviction = None;
+    let (mut eviction, mut replace_from) = (None, None);
     loop {
         let archive =
             config.archive.as_ref().map(|it| Archive::open(it, open_store)).transpose()?;
         let ports = Ports::bind(&mut config)?;
-        let Some(started) = start(&mut config, &ports, archive.as_ref(), &mut signals, eviction)?
+        let Some(started) =
+            start(&mut config, &ports, archive.as_ref(), &mut signals, eviction.take())?
         else {
             return Ok(());
         };
         let Started { files: Files { data, mut log }, is_forced } = started;
-        let repair = Repair {
+        let mut repair = Repair {
             config: &config,
             data: &data,
             connector: &ports.connector,
             signals: &mut signals,
             is_forced,
         };
-        let Some(replica) = open_state(repair, &mut log, build.commit)? else { return Ok(()) };
+        let Some(replica) = open_state(&mut repair, &mut log, build.commit)? else { return Ok(()) };
+        if let Some(min_index) = replace_from.take() {
+            let Some(()) = repair.save_lost_writes(replica, &log, min_index)? else {
+                return Ok(());
+            };
+            continue;
+        }
         let opened = Opened { data, log, replica, archive, is_forced };
         match serve(&config, &build, ports, opened, &mut signals) {
+            Err(ServerError::HasLostWrites { leader_committed }) => {
+                (config.force_new_cluster, replace_from) = (false, Some(leader_committed));
+            }
             Err(error) if config.auto_join.is_some() => eviction = Some(Eviction::of(error)?),
             ended => return ended,
         }
@@ -166,6 +176,7 @@ fn serve(
     let shared = Shared {
         node: raft.node().clone(),
         archive: archiver.as_ref().map(|archiver| archiver.progress()),
+        last_backup: Arc::new(instar_node::backup::LastBackup::open(data.files())),
         views,
         scheduler: new_scheduler(config, raft.node(), request_timeout),
         machines: machines.clone(),
@@ -231,7 +242,7 @@ fn check_state_is_own(data: &DataDir, state: &State) -> Result<(), ServerError> 
 
 /// Opens the state, repairing it if necessary. `None` if a stop signal arrived meanwhile.
 fn open_state(
-    mut repair: Repair<'_>,
+    repair: &mut Repair<'_>,
     log: &mut (Log, LogState),
     commit: &str,
 ) -> Result<Option<RecoveredState>, ServerError> {
@@ -355,6 +366,9 @@ async fn exit_for(reason: ExitReason, may_be_outdated: bool) -> Exit {
         ExitReason::Failed(reason) => ServerError::Failed(reason),
         ExitReason::Disowned => ServerError::Disowned,
         ExitReason::LostEntry(index) => ServerError::LostEntry(index),
+        ExitReason::HasLostWrites { leader_committed } => {
+            ServerError::HasLostWrites { leader_committed }
+        }
         ExitReason::NeverJoined => ServerError::NeverJoined,
         ExitReason::Removed if may_be_outdated => StartError::Removed.into(),
         ExitReason::RemovedByForce if may_be_outdated => Refused::RemovedByForce.into(),

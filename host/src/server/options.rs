@@ -86,6 +86,7 @@ pub(super) fn node_options(
         kept_entries: config.maintenance.kept_entries,
         kept_bytes: config.maintenance.kept_bytes,
         log_cache_bytes: config.caches.log_bytes(),
+        directory: data.files().to_owned(),
         snapshot_directory: data.snapshots(),
         client_runtimes: client_threads(config),
         // As in etcd: 5 s for a slow disk, plus time for an election.

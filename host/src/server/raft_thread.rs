@@ -115,6 +115,7 @@ impl RaftThread {
                         tokio::spawn(disarm.run(node.clone(), views.clone(), machines.reader()));
                     }
                     tokio::spawn(repair::run(node.clone()));
+                    tokio::spawn(instar_node::lost_writes_alarm::raise_if_due(node.clone()));
                     let etcd = EtcdPeers { connector, cluster_id };
                     tokio::spawn(takeover::watch_remaining(
                         node.status.clone(),

@@ -4,6 +4,8 @@
 //! No alarm is raised, because the rest of the cluster is not affected. A running member retries
 //! for as long as it has peers, and keeps voting meanwhile. A starting member cannot vote, and
 //! exits after `limits::REPAIR_AT_START`.
+//!
+//! A state with writes that the cluster has lost is replaced too, but only after it is saved as a backup.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,9 +15,13 @@ use instar_config::Config;
 use instar_env::{RarePath, Runtime, StopSignals};
 use instar_metrics::metrics;
 use instar_node::Node;
+use instar_node::backup::replaced;
 use instar_node::open_state::{self, OpenError};
 use instar_raft::{PeerConnector, RepairError, StartRepair};
-use instar_storage::{AppliedState, DataDir, Log, LogState, State, StorageError, files};
+use instar_storage::{
+    AppliedState, DataDir, Log, LogState, State, StorageError, files, set_unreported_writes,
+};
+use proto::LOST_WRITES_ADVICE;
 
 use super::error::ServerError;
 use crate::limits;
@@ -126,29 +132,80 @@ impl Repair<'_> {
         applied_state: Option<&AppliedState>,
     ) -> Result<Option<()>, ServerError> {
         let unrepaired = |failure| ServerError::Unrepaired { damage: damage.clone(), failure };
-        let config = self.config;
         if self.is_forced {
             return Err(unrepaired(RepairError::Alone));
         }
+        let repair = self.prepare(&log.0, applied_state).map_err(unrepaired)?;
+        tracing::error!(error = %damage, "{DETECTED}");
+        metrics().maintenance.damage.detected.inc();
+        let directory = self.data.files();
+        let Some(repaired) = self.retry(async || repair.attempt(directory, log).await)? else {
+            return Ok(None);
+        };
+        let index = repaired.map_err(unrepaired)?;
+        RarePath::StateRepairedAtStart.reached();
+        metrics().maintenance.damage.repairs.inc();
+        tracing::info!(index, "repaired the damaged state from a peer");
+        Ok(Some(()))
+    }
+
+    /// Saves a state with writes that the cluster has lost, and replaces it and the log. The new state has
+    /// applied `min_index`. `None` if a stop signal arrived meanwhile.
+    pub fn save_lost_writes(
+        &mut self,
+        replica: RecoveredState,
+        log: &(Log, LogState),
+        min_index: u64,
+    ) -> Result<Option<()>, ServerError> {
+        let (directory, view) = (self.data.files(), replica.state.view());
+        let applied_state = view.applied_state().clone();
+        let saved = replaced::save(directory, view, replica.machines.first())
+            .and_then(|path| Ok(set_unreported_writes(directory, true).map(|()| path)?));
+        let path = saved.map_err(ServerError::LostWritesNotSaved)?;
+        drop(replica);
+        tracing::error!(
+            backup = %path.display(),
+            "the cluster has lost acknowledged writes that this member has, probably because another \
+             member was started on an old copy of its data; {LOST_WRITES_ADVICE}"
+        );
+        let repair =
+            self.prepare(&log.0, Some(&applied_state)).map_err(ServerError::NotReplaced)?;
+        let attempt = async || repair.attempt_with_new_log(directory, log, min_index).await;
+        self.retry(attempt)?
+            .map(|ended| ended.map(drop))
+            .transpose()
+            .map_err(ServerError::NotReplaced)
+    }
+
+    fn prepare(
+        &self,
+        log: &Log,
+        applied_state: Option<&AppliedState>,
+    ) -> Result<StartRepair, RepairError> {
+        let config = self.config;
         let others = config.initial_cluster.members.iter().filter(|it| it.name != config.name);
         let urls = others.flat_map(|member| member.peer_urls.clone()).collect();
-        let repair = StartRepair::new(
+        StartRepair::new(
             local_identity(self.data),
-            &log.0,
+            log,
             applied_state,
             urls,
             Duration::from_millis(config.election_timeout_ms.into()),
             self.data.snapshots(),
             self.connector.clone(),
-        );
-        let repair = repair.map_err(unrepaired)?;
-        tracing::error!(error = %damage, "{DETECTED}");
-        metrics().maintenance.damage.detected.inc();
+        )
+    }
+
+    /// Repeats an attempt while no peer can send its state. `None` if a stop signal arrived meanwhile.
+    fn retry(
+        &mut self,
+        mut attempt: impl AsyncFnMut() -> Result<u64, RepairError>,
+    ) -> Result<Option<Result<u64, RepairError>>, ServerError> {
         let attempts = async {
             let began = Instant::now();
             let mut backoff = Backoff(Backoff::FIRST);
             loop {
-                match repair.attempt(self.data.files(), log).await {
+                match attempt().await {
                     Err(error @ RepairError::NoPeer(_))
                         if began.elapsed() < limits::REPAIR_AT_START =>
                     {
@@ -160,19 +217,15 @@ impl Repair<'_> {
             }
         };
         let runtime = Runtime::new()?;
-        let repaired = runtime.block_on(async {
+        let ended = runtime.block_on(async {
             let stop_signal = self.signals.listen()?;
             tokio::select! {
-                repaired = attempts => repaired.map(Some).map_err(unrepaired),
+                ended = attempts => Ok(Some(ended)),
                 () = stop_signal => Ok(None),
             }
         });
         // A name lookup may still be running.
         runtime.shutdown_background();
-        Ok(repaired?.map(|index| {
-            RarePath::StateRepairedAtStart.reached();
-            metrics().maintenance.damage.repairs.inc();
-            tracing::info!(index, "repaired the damaged state from a peer");
-        }))
+        ended
     }
 }

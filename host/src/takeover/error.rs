@@ -21,6 +21,11 @@ pub enum TakeoverError {
     #[error("cannot take over etcd's data: {0}")]
     Etcd(#[from] MemberError),
     #[error(
+        "cannot take over etcd's data: it has keys of the v2 API, which Instar does not serve; copy \
+         them to the v3 API, and then agree to drop them with --v2-deprecation=write-only-drop-data"
+    )]
+    V2Keys,
+    #[error(
         "cannot take over etcd's data: it needs {needed_mib} MiB of free disk space in {path}, \
          which has {free_mib} MiB; free some space, or start etcd again and compact its history"
     )]

@@ -179,9 +179,6 @@ fn read(
         entries_to_replay = etcd.writes.len(),
         "found etcd's data directory"
     );
-    if etcd.has_v2_keys {
-        tracing::warn!("etcd has keys of the v2 API, which are not taken over");
-    }
     if directory.is_fenced() {
         return Ok(etcd);
     }

@@ -41,6 +41,9 @@ pub fn check_set_up(config: &Config, etcd: &EtcdMember) -> Result<(), TakeoverEr
     if is_ranchers(&config.data_dir) {
         return Err(TakeoverError::Rancher(config.data_dir.clone()));
     }
+    if etcd.has_v2_keys && !config.drops_v2_keys {
+        return Err(TakeoverError::V2Keys);
+    }
     TakeoverDir::inspect(&config.data_dir, config.wal_dir.as_deref())?;
     let EtcdMember { cluster_id, member_id, .. } = *etcd;
     check_cluster(config, &Identity { cluster_id, member_id, incarnation: [0; 16] }, true)?;

@@ -147,7 +147,7 @@ impl Replay {
                 members: members.present.values().cloned().collect(),
             }),
             removed_member_ids: members.removed.iter().copied().collect(),
-            history: None,
+            ..pb::StoredMembership::default()
         };
         AppliedState {
             applied: Some(AppliedId { term: last.term, leader_id: 0, index: last.index }),

@@ -12,6 +12,7 @@
 //! DATA_DIR/member/reserve.d/   disk space for deletes and restarts on a full disk; has no content
 //! DATA_DIR/member/machine/     cache of compiled components
 //! DATA_DIR/member/first-machine   the cluster's initial state machine
+//! DATA_DIR/member/replaced/    backups of states that were replaced with a peer's
 //! DATA_DIR/member/wal/         a file that keeps etcd from starting here
 //! DATA_DIR/member/snap/db      a placeholder for scripts that look for etcd's database
 //! DATA_DIR/member/etcd-backup/ etcd's files, after a take-over
@@ -43,7 +44,7 @@ use crate::log::{self, Log};
 use crate::private::{create_private, create_private_directory, tighten, tighten_all};
 use crate::state::database::{create_database, replace_from};
 use crate::{DiskBudget, LogBatch, State, StorageError, files};
-use crate::{etcd_fence, histories, log_link, prepared};
+use crate::{copy_on_write, etcd_fence, histories, log_link, prepared};
 
 /// The cluster and member that a data directory belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,6 +118,11 @@ pub enum DataDirError {
         "cannot check the log's owner, which {path} names: {error}; check the permissions and the disk"
     )]
     UnknownOwner { path: PathBuf, error: io::Error },
+    #[error(
+        "{0} is left from a restore that did not finish; run the restore again, or delete that directory to \
+         start without the backup's data"
+    )]
+    UnfinishedRestore(PathBuf),
     #[error("the data directory {0} already contains a member; choose another --data-dir")]
     Taken(PathBuf),
     #[error(
@@ -293,6 +299,13 @@ impl DataDir {
         }
     }
 
+    /// Checks that a directory without a member was not meant to get one from a restore.
+    pub fn check_no_unfinished_restore(path: &Path) -> Result<(), DataDirError> {
+        let mut places = [path.join(UNFINISHED), path.join(MEMBER).join(UNFINISHED)].into_iter();
+        let unfinished = places.find(|place| place.join(RESTORED).exists());
+        unfinished.map_or(Ok(()), |place| Err(DataDirError::UnfinishedRestore(place)))
+    }
+
     /// Checks that the files of a new member could be written, and leaves none behind.
     pub fn check_writable(path: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         let _lock = lock(path)?;
@@ -365,6 +378,12 @@ impl DataDir {
         let name = format!("{:032x}.wal", u128::from_be_bytes(self.identity.incarnation));
         create_directory(directory).map_err(failed)?;
         log_link::move_to(&self.member, &fs::canonicalize(directory).map_err(failed)?.join(name))
+    }
+
+    /// On Btrfs, copies a log or a state that has no checksums there. Call it after `claim_log`, and before
+    /// opening either file.
+    pub fn restore_checksums(&self) -> Result<(), DataDirError> {
+        copy_on_write::convert(&self.member)
     }
 
     /// A budget for the log and the state. Call it after `claim_log`.

@@ -7,6 +7,7 @@ use crate::DiskBudget;
 use crate::budget::{DataFile, occupied_bytes};
 use crate::data_dir::{MACHINES, SET_ASIDE, SNAPSHOTS, STATE_DEFRAGMENTED};
 use crate::file::names_in;
+use crate::replaced::REPLACED;
 use crate::takeover::BACKUP;
 
 /// The bytes of each use, without reusable pages and the reserve. `member` is the directory of the state.
@@ -29,6 +30,7 @@ pub fn disk_usage(member: &Path, budget: &DiskBudget) -> io::Result<Vec<(&'stati
         ("copies", of(SNAPSHOTS)? + of(STATE_DEFRAGMENTED)? + budget.scratch_bytes()),
         ("compiled", of(MACHINES)?),
         ("set_aside", set_aside),
+        ("replaced", of(REPLACED)?),
         ("etcd_backup", of(BACKUP)?),
     ])
 }

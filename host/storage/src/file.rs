@@ -11,7 +11,7 @@ use instar_env::file::SimulatedFile;
 use instar_env::simulator;
 use redb::StorageBackend;
 use redb::backends::{FileBackend, InMemoryBackend};
-use rustix::fs::{Advice, IFlags, OFlags, fstatfs, ioctl_getflags, ioctl_setflags};
+use rustix::fs::{Advice, OFlags};
 
 use crate::StorageError;
 use crate::private::FILE_MODE;
@@ -29,22 +29,9 @@ pub fn files() -> FileOpener {
         if let Some(simulator) = simulator::current() {
             return Ok(Box::new(Simulated(simulator.open(path)?)));
         }
-        let file = open(path)?;
-        if let Err(error) = avoid_copy_on_write(&file) {
-            tracing::warn!(%error, path = %path.display(), "cannot disable copy-on-write, so overwriting needs free space");
-        }
-        let backend = FileBackend::new(file).map_err(io::Error::other)?;
+        let backend = FileBackend::new(open(path)?).map_err(io::Error::other)?;
         Ok(Box::new(backend) as Box<dyn StorageBackend>)
     })
-}
-
-/// Makes Btrfs overwrite a new file in place. Otherwise each write needs new space, also one to a free page.
-/// The log and the state have checksums of their own. Btrfs allows this only while a file is empty.
-fn avoid_copy_on_write(file: &File) -> io::Result<()> {
-    if file.metadata()?.len() == 0 && fstatfs(file)?.f_type as u32 == BTRFS {
-        ioctl_setflags(file, ioctl_getflags(file)? | IFlags::NOCOW)?;
-    }
-    Ok(())
 }
 
 /// Opens a file with `O_NOATIME`. On most mounts the first read after a write would otherwise

@@ -93,7 +93,7 @@ impl Module for Audit {
     }
 }
 
-export!(Audit);
+export!(Audit, queries_ignore_time);
 
 fn record_all(events: &[Event], moment: Moment) -> Result<(), Rejection> {
     let settings = SETTINGS.get();

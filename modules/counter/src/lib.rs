@@ -83,7 +83,7 @@ impl Module for Counter {
     }
 }
 
-export!(Counter);
+export!(Counter, queries_ignore_time);
 
 /// Returns a counter's value and lease.
 fn read(key: &str) -> Result<(i64, i64), Rejection> {

@@ -96,7 +96,7 @@ impl Module for Policy {
     }
 }
 
-export!(Policy);
+export!(Policy, queries_ignore_time);
 
 /// Turns a violation into a rejection or a warning. A warning is read later, so it names the key.
 fn report(rule: &Rule, key: Option<&[u8]>, checked: Result<(), String>) -> Result<(), Rejection> {

@@ -128,12 +128,15 @@ impl Module for Quota {
         report(QUOTAS.get(), cursor)
     }
 
-    fn on_timer(_: &[u8], _: &[u8], _: Moment) -> Result<(), Rejection> {
+    fn on_timer(name: &[u8], _: &[u8], _: Moment) -> Result<(), Rejection> {
+        if name == b"instar.enabled" {
+            return counting::start(QUOTAS.get(), true);
+        }
         counting::step(QUOTAS.get())
     }
 }
 
-export!(Quota);
+export!(Quota, queries_ignore_time, notices_enabling);
 
 fn record(quotas: &Quotas, events: &[Event]) -> Result<(), Rejection> {
     counting::start(quotas, false)?;

@@ -36,7 +36,7 @@ impl Module for Search {
     }
 }
 
-export!(Search);
+export!(Search, queries_ignore_time);
 
 #[cfg(test)]
 mod tests;

@@ -33,8 +33,7 @@ pub async fn run() -> Result<Duration> {
         mistakes::run(actor, mistake).await?;
     }
 
-    let outlasts_token = plan.faulty_time > auth::LOGIN_INTERVAL;
-    let logins = start(actor, Work::Auth, outlasts_token.into(), auth::stay_logged_in);
+    let logins = start(actor, Work::Auth, 1, auth::stay_logged_in);
     let recorder = recording::start(actor);
     let (end_watches, end) = watch::channel(None);
     let watchers = start(actor, Work::Watches, 2, |actor| watches::run(actor, end.clone()));

@@ -242,6 +242,12 @@ impl Generator {
             range.sort_order = self.pick(&[3, -1, 0, 77]);
             range.sort_target = self.pick(&[5, -1, 0, 99]);
         })
+        // Without an order, etcd applies the limit before it sorts.
+        .modify_if(true, |range| {
+            if range.sort_order == 0 && range.sort_target != 0 {
+                range.limit = 0;
+            }
+        })
     }
 
     /// A range that is usually valid for RangeStream. It often covers the whole key space, so that

@@ -24,6 +24,7 @@ pub use self::promises::{
     all_modules_keep_their_promises_on_three_members, modules_keep_their_promises_after,
     small_modules_keep_their_promises,
 };
+pub use self::rules::quota_counts_what_it_missed_while_disabled;
 use crate::backups::fixture::log_in;
 
 macro_rules! page {
@@ -138,7 +139,7 @@ pub async fn standard_modules_work_with_auth_and_after_restore(
     original.members[0].terminate().await?;
 
     let mut restored = plan("restored").prepare()?;
-    Ctl::instarctl()?.restore(&restored, &backup, &[]).await?;
+    Ctl::instarctl()?.restore_exactly(&restored, &backup).await?;
     restored.start_all().await?;
     log_in(&mut restored).await?;
     let log = restored.members[0].log();

@@ -236,8 +236,9 @@ pub async fn force_new_cluster_recovers_from_quorum_loss(ctx: TestContext) -> Re
     cluster.members[0].flags.push("--force-new-cluster".into());
     cluster.members[0].start().await?;
     let client = cluster.client(0);
-    let after = client.get("any").await?.header.context("a header")?.revision;
-    ensure!(after == before, "the revision changed from {before} to {after}");
+    let kept =
+        client.range(pb::RangeRequest { revision: before, ..tests::client::everything() }).await?;
+    ensure!(kept.kvs.iter().any(|it| it.mod_revision == before), "revision {before} is lost");
     let alone = members(&cluster, 0).await?;
     ensure!(alone.len() == 1 && alone[0].id == id, "{alone:?}");
     client.put("k", "alone").await?;

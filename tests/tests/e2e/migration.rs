@@ -34,8 +34,8 @@ pub use operation::{
     standby_is_monitored_and_outlives_its_command,
 };
 pub use promotion::{
-    promotion_is_final_and_not_inherited, used_copy_is_never_overwritten,
-    used_copy_loses_its_dead_locks,
+    only_an_incomplete_standby_skips_revisions, promotion_is_final_and_not_inherited,
+    used_copy_is_never_overwritten, used_copy_loses_its_dead_locks,
 };
 pub use standby::{etcd_is_a_standby_of_instar, instar_is_a_standby_of_etcd};
 

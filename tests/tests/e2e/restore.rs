@@ -10,7 +10,7 @@ use proto::mvccpb::KeyValue;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, everything};
 use tests::cluster::{Cluster, ClusterSpec, Member, Program, etcd_programs};
-use tests::ctl::{Ctl, restore_arguments, text};
+use tests::ctl::{Ctl, EXACT_COPY, restore_arguments, text};
 use tests::wait::Wait;
 use tests::{needs_etcd, needs_instar};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -48,7 +48,7 @@ async fn write_history(client: &Client) -> Result<()> {
 
 /// As in docs/on-disk-format.md.
 fn is_record_of_migrate(lease: i64) -> bool {
-    [0x70_726f_6d6f, 0x70_726f_6d6e].contains(&(lease >> 24))
+    [0x70_726f_6d6f, 0x70_726f_6d6e, 0x70_726f_6d6d].contains(&(lease >> 24))
 }
 
 /// The state that a backup must preserve.
@@ -148,7 +148,8 @@ pub(super) async fn restored(
 ) -> Result<Cluster> {
     let mut cluster = ClusterSpec::new(program, members, directory).prepare()?;
     let ctl = if program == Program::Etcd { Ctl::etcdutl()? } else { Ctl::instarctl()? };
-    ctl.restore(&cluster, backup, more).await?;
+    // A later --bump-revision overrides this one.
+    ctl.restore(&cluster, backup, &[&[EXACT_COPY], more].concat()).await?;
     for member in &mut cluster.members {
         // The restored data directory already records the membership.
         member.flags.retain(|flag| !flag.starts_with("--initial-cluster="));
@@ -255,7 +256,7 @@ pub async fn damaged_backup_is_rejected(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx, "etcd detects fewer kinds of damage");
     let (_etcd, backup) = etcd_with_backup(&ctx).await?;
     let intact = fs::read(&backup)?;
-    let member = &ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?.members[0];
+    let member = &mut ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?.members[0];
     let file = ctx.directory.join("damaged.db");
     let with_byte = |at: usize| {
         let mut bytes = intact.clone();
@@ -298,6 +299,13 @@ pub async fn damaged_backup_is_rejected(ctx: TestContext) -> Result<Verdict> {
     let open = open.flags("--name=open --initial-cluster=open=http://localhost:2380");
     let output = open.run(&["--data-dir", &text(&ctx.directory.join("open"))]).await?;
     ensure!(output.succeeded() && output.stderr.contains("users and roles dropped"), "{output:?}");
+    // What a restore leaves if it is killed.
+    let unfinished = member.data_directory.join("member.new");
+    fs::create_dir_all(&unfinished)?;
+    fs::write(unfinished.join("state.restored"), "half")?;
+    member.spawn()?;
+    ensure!(!member.wait_exit(Duration::from_secs(60)).await?.status.success());
+    ensure!(member.log().contains("a restore that did not finish"), "{}", member.log());
     // After the failed attempts, the directory still accepts one restore, but not a second.
     let arguments = restore_arguments(member, &backup, &[]);
     ctl.succeeds(&arguments).await?;

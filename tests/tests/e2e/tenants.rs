@@ -281,7 +281,7 @@ async fn backup_restores_in_etcd(ctx: TestContext) -> Result<Verdict> {
     for (program, name) in [(Program::Etcd, "etcd"), (Program::Instar, "instar")] {
         let mut restored = ClusterSpec::new(program, 1, &ctx.directory.join(name)).prepare()?;
         let tool = if program == Program::Etcd { Ctl::etcdutl()? } else { Ctl::instarctl()? };
-        tool.restore(&restored, &backup, &[]).await?;
+        tool.restore_exactly(&restored, &backup).await?;
         restored.start_all().await?;
         hashes.push(restored.client(0).as_user(ROOT.0, ROOT.1).await?.hash_kv(0).await?.hash);
         let red = restored.client(0).as_user("red", PASSWORD).await?;

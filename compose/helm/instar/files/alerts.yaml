@@ -146,6 +146,15 @@ groups:
 
   - name: instar-archive
     rules:
+      - alert: InstarNoBackup
+        expr: min by (job) (instar_backup_age_seconds) > 2 * 24 * 3600
+        # The member that sent the last backup may be restarting.
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: No backup was saved, and nothing was archived, for two days.
+
       - alert: InstarArchiveLags
         expr: instar_archive_lag_seconds > 60
         for: 5m

@@ -10,14 +10,12 @@ if [ -z "$BACKUP" ]; then
     for key in /etc/instar/identities/*; do set -- "$@" --identity="$key"; done
   fi
   BACKUP=export.db
-  if ! exported=$(instarctl archive export "$ARCHIVE_URL" $BACKUP --write-out=json "$@"); then
+  if ! instarctl archive export "$ARCHIVE_URL" $BACKUP --write-out=json "$@"; then
     echo "Keys go in restore.identitySecretName, and other flags in restore.exportArgs."
     exit 1
   fi
-  echo "$exported"
-  BUMP=$(echo "$exported" | sed -n 's/.*"bump_revision": *\([0-9]*\).*/\1/p')
 fi
 instarctl snapshot restore "$BACKUP" --data-dir=data --name="$POD" \
   --initial-cluster="$POD=$PEER_URL" --initial-advertise-peer-urls="$PEER_URL" \
-  --initial-cluster-token="$TOKEN" --bump-revision="$BUMP" --mark-compacted
+  --initial-cluster-token="$TOKEN" ${BUMP:+--bump-revision="$BUMP" --mark-compacted}
 rm -f export.db

@@ -70,7 +70,7 @@ spec:
           env:
             - {name: ARCHIVE_URL, value: {{ quote $url }}}
             - {name: BACKUP, value: "{{ if $backup.claimName }}/backups/{{ required "restore.backup needs a path" $backup.path }}{{ end }}"}
-            - {name: BUMP, value: {{ int64 $backup.bumpRevision | quote }}}
+            - {name: BUMP, value: {{ int64 $backup.bumpRevision | default "" | quote }}}
             - {name: KEEP_OR_DELETE, value: {{ quote $keepOrDelete }}}
             - {name: POD, value: {{ $name }}-0}
             - {name: PEER_URL, value: "{{ include "instar.scheme" $resolved.peer }}://{{ $name }}-0.{{ $name }}{{ include "instar.zone" . }}:2380"}

@@ -53,9 +53,7 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
         Target::TimeMs(_) if !has_later => line("The archive has no later write.")?,
         _ => {}
     }
-    line(format!(
-        "To replace the cluster, restore it with --bump-revision={bump} --mark-compacted."
-    ))
+    line(format!("With etcd's own tools, restore it with --bump-revision={bump} --mark-compacted."))
 }
 
 fn check_replaceable(path: &str) -> Result<(), Failure> {

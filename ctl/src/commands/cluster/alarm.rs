@@ -2,6 +2,7 @@
 
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::{AlarmKind, LOST_WRITES_ADVICE};
 
 use crate::client::Client;
 use crate::command_line::Invocation;
@@ -12,7 +13,11 @@ use crate::output::Reply;
 pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
-    output.print(&Reply::Alarm(all(&client).await?))
+    let listed = all(&client).await?;
+    if listed.alarms.iter().any(|it| it.alarm == AlarmKind::LostWrites.number()) {
+        err_line!("Note on LOST_WRITES: {LOST_WRITES_ADVICE}.");
+    }
+    output.print(&Reply::Alarm(listed))
 }
 
 /// Disarms all active alarms.

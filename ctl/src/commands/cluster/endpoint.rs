@@ -46,9 +46,7 @@ async fn check_health(invocation: &Invocation, settings: &Settings, endpoint: &s
         }
         Ok(client) => match alarm::all(&client).await {
             Err(_) => "Unable to fetch the alarm list".to_owned(),
-            Ok(response)
-                if response.alarms.iter().all(|it| is_other_member_stalled(it, &response)) =>
-            {
+            Ok(response) if response.alarms.iter().all(|it| leaves_healthy(it, &response)) => {
                 refusal(&client).await.unwrap_or_default()
             }
             Ok(response) => {
@@ -74,10 +72,11 @@ async fn refusal(client: &Client) -> Option<String> {
     Some(reason.unwrap_or_else(|| "its health service reports NOT_SERVING".to_owned()))
 }
 
-/// Another member's STALLED alarm does not make this endpoint unhealthy.
-fn is_other_member_stalled(alarm: &pb::AlarmMember, response: &pb::AlarmResponse) -> bool {
+/// Neither lost writes nor another member's stall make this endpoint unhealthy.
+fn leaves_healthy(alarm: &pb::AlarmMember, response: &pb::AlarmResponse) -> bool {
     let queried = response.header.as_ref().map_or(0, |header| header.member_id);
-    alarm.alarm == AlarmKind::Stalled.number() && alarm.member_id != queried
+    alarm.alarm == AlarmKind::LostWrites.number()
+        || alarm.alarm == AlarmKind::Stalled.number() && alarm.member_id != queried
 }
 
 pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {

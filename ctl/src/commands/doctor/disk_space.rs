@@ -7,13 +7,14 @@ use instar_doctor::Finding;
 use crate::go;
 
 /// Each label of `instar_disk_used_bytes`, and its name in the report.
-const HOLDERS: [(&str, &str); 7] = [
+const HOLDERS: [(&str, &str); 8] = [
     ("state", "the state"),
     ("pinned", "old data that backups or other long reads hold"),
     ("log", "the Raft log"),
     ("copies", "copies in progress"),
     ("compiled", "compiled code"),
     ("set_aside", "member.set-aside"),
+    ("replaced", "member/replaced"),
     ("etcd_backup", "member/etcd-backup"),
 ];
 
@@ -41,7 +42,15 @@ pub fn of_member(address: &str, metrics: &str) -> Option<Finding> {
         go::size(reserve),
         holders.join(", ")
     );
-    Some(if room <= 0 {
+    Some(if value("instar_disk_lacks_checksums") == Some(1) {
+        Finding::Problem(
+            format!(
+                "{text}; Btrfs keeps no checksums of its log or its state, so a mirror can return old data"
+            ),
+            "free enough space for a copy of each file, run `chattr -C` on their directory, mount the \
+             volume without `nodatacow`, and restart the member",
+        )
+    } else if room <= 0 {
         Finding::Problem(
             text,
             "free up space, or, unless the full disk is that of --wal-dir, delete keys and compact: the \

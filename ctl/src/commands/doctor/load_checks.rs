@@ -45,6 +45,7 @@ async fn causes(
     let quota_bytes = statuses.first().map_or(0, |status| status.db_size_quota);
     let mut found = instar_doctor::disks(history);
     found.extend(instar_doctor::archive(history));
+    found.extend(instar_doctor::backup(history));
     found.extend(instar_doctor::load(top, history, quota_bytes).await);
     client.restart_timeout(timeout);
     let tenants = async {

@@ -39,7 +39,13 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let settings = Settings::read(&mut invocation)?;
     let (timeout, output) = (invocation.duration("command-timeout"), &settings.output);
     let client = Client::connect(&settings, Some(timeout)).await?;
-    rpc!(client, Read, machine.list(pb::ListRequest {}))?;
+    let listed = rpc!(client, Read, machine.list(pb::ListRequest {}))?;
+    if is_built_in(&invocation)?
+        && !invocation.flag("drop-rules")
+        && let Some(own) = own_rules(&listed)
+    {
+        return Err(Failure::error(own).with_hint("to drop the rules, add --drop-rules"));
+    }
     let (component, comparisons) = tested(&invocation, output, has_tests).await?;
 
     // A token may have expired during the tests.

@@ -52,6 +52,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "mvcc/range.rs",
     "mvcc/range_stream.rs",
     "mvcc/revision.rs",
+    "mvcc/skips.rs",
     "mvcc/state.rs",
     "mvcc/txn.rs",
     "mvcc/usage.rs",

@@ -35,6 +35,8 @@ mod link;
 mod metrics;
 mod modules;
 mod monitor;
+mod new_cluster;
+mod promote;
 mod records;
 mod renewal;
 mod replay;
@@ -54,7 +56,8 @@ use tempfile::TempPath;
 use self::fence::Fence;
 use self::keeper::{Keeper, Role};
 use self::leases::LeaseMirror;
-use self::records::{CHECK_VALIDITY, Records, Rest};
+pub use self::promote::promote;
+use self::records::Ending;
 use self::renewal::Renewer;
 use self::replay::Replayer;
 use self::retry::{poll, retried};
@@ -79,7 +82,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     })?;
     check_flags(&invocation)?;
     let old = Settings::read(&mut invocation)?;
-    let new = new_cluster(&old, &destination);
+    let new = new_cluster::settings(&old, &destination);
     let is_old = |new: &&String| {
         !is_socket(new) && old.endpoints.iter().any(|old| authority(old) == authority(new))
     };
@@ -137,34 +140,6 @@ fn check_flags(invocation: &Invocation) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `promote`: ends a standby for good, without the old cluster.
-pub async fn promote(mut invocation: Invocation) -> Result<(), Failure> {
-    let [destination] = invocation.arguments.clone().try_into().map_err(|_| {
-        Failure::arguments("promote takes one argument: the endpoints of the new cluster")
-    })?;
-    let settings = new_cluster(&Settings::read(&mut invocation)?, &destination);
-    let timeout = invocation.duration("command-timeout");
-    let new = Client::connect(&settings, Some(timeout)).await?;
-    let records = Records::read(&new).await?;
-    // A real standby also lacks the rest record if the old cluster was lost during a replay, so only warn.
-    if records.rest() == Rest::Unrecorded && records.check_not_promoted().is_ok() {
-        err_line!(
-            "warning: {destination} has no record of being a copy. If these are the old cluster's \
-             endpoints, run `promote` on the new cluster too, or `migrate` keeps writing to the \
-             new cluster"
-        );
-    }
-    records.promote(&new).await?;
-    // A `migrate` that still runs has stopped writing by then.
-    tokio::time::sleep(CHECK_VALIDITY).await;
-    new.restart_timeout(timeout);
-    let revision = revisions::current(&new).await?;
-    line(format!(
-        "The cluster is promoted at revision {revision}: `migrate` will never write to it again."
-    ))?;
-    line("Switch the clients over now: from here on they must renew their own leases.")
-}
-
 /// The new cluster is not promoted, and equals the old one at `revision`, which is its latest.
 struct ProvedCopy {
     old: Client,
@@ -212,6 +187,7 @@ impl ProvedCopy {
         let leases = &LeaseMirror::load(old, new, fence, renewer).await?;
         let records = fence.check().await?;
         retried(async || records.remove_inherited(new).await).await?;
+        retried(async || records.set_ending(new, Ending::Unrecorded).await).await?;
         let replayer = &Replayer::new(new, leases, fence, self.revision);
         let users = if invocation.flag("follow-auth") {
             Users::Followed(UserMirror::new(old, new).await?)
@@ -289,9 +265,9 @@ async fn create_data_dirs(invocation: &Invocation, settings: &Settings) -> Resul
     save_to(settings, None, None, &part, &file).await?;
     let without_authentication = invocation.flag("drop-auth");
     // A module could reject or add to the replayed writes, and the clusters would diverge.
-    let extra_buckets = ExtraSelection::None;
+    let extra_buckets = Some(ExtraSelection::None);
     let options = RestoreOptions {
-        bump: 0,
+        bump: Some(0),
         bump_ms: 0,
         without_hash: false,
         without_authentication,
@@ -306,13 +282,6 @@ async fn create_data_dirs(invocation: &Invocation, settings: &Settings) -> Resul
         line(format!("created {}: start {} with it now", data_dir.display(), member.name))?;
     }
     Ok(snapshot.close()?)
-}
-
-/// Returns the settings for the new cluster. Its TLS and its credentials are the same: it has the old
-/// cluster's users, or none.
-fn new_cluster(settings: &Settings, destination: &str) -> Settings {
-    // Lift the client's size limit: a revision may be as large as the server accepts.
-    Settings { request_bytes_max: i32::MAX as usize, ..settings.for_list(destination) }
 }
 
 /// Waits for the new cluster to start.

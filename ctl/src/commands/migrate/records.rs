@@ -1,5 +1,6 @@
-//! The two markers that `migrate` stores in the new cluster. The *promotion record* says that the
-//! cluster is promoted. The *rest record* says that the replay is idle, and at which revision.
+//! The markers that `migrate` stores in the new cluster. The *promotion record* says that the cluster is
+//! promoted. The *rest record* says that the replay is idle, and at which revision. The *ending record* says
+//! whether a promotion must skip revisions.
 //!
 //! Each record is a lease without keys, because etcd also stores those durably, and they change no key, no revision
 //! and no HashKV. A record's lease ID ends with part of its cluster's ID, so a record that a snapshot carries into
@@ -23,9 +24,12 @@ use crate::failure::{self, Cause, Failure};
 /// `migrate` writes only if it has checked within this time that the cluster is not promoted.
 pub const CHECK_VALIDITY: Duration = Duration::from_secs(2);
 
-/// "promo" and "promn" in ASCII.
+/// "promo", "promn" and "promm" in ASCII.
 const PROMOTION: i64 = 0x70_726f_6d6f;
 const REST: i64 = 0x70_726f_6d6e;
+const ENDING: i64 = 0x70_726f_6d6d;
+/// For how long a migration counts as complete. Later, the old cluster has probably been written to again.
+const COMPLETE_TTL_S: i64 = 3_600;
 const CLUSTER_BITS: u32 = 24;
 /// 100 years. etcd 3.4 cannot represent an expiry after the year 2262.
 const TTL_S: i64 = 3_153_600_000;
@@ -46,6 +50,16 @@ pub enum Rest {
     Unrecorded,
     AtThisRevision,
     AtAnotherRevision,
+}
+
+/// What the ending record says.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    Unrecorded,
+    /// A final comparison has found both clusters equal, and their clients stopped.
+    Complete,
+    /// A promotion has begun, and has not skipped revisions yet.
+    MustSkip,
 }
 
 impl Records {
@@ -94,6 +108,25 @@ impl Records {
         revoke(client, id(REST, self.cluster_id)).await
     }
 
+    pub async fn ending(&self, client: &Client) -> Result<Ending, Failure> {
+        Ok(match granted_ttl(client, id(ENDING, self.cluster_id)).await? {
+            None => Ending::Unrecorded,
+            Some(COMPLETE_TTL_S) => Ending::Complete,
+            Some(_) => Ending::MustSkip,
+        })
+    }
+
+    /// Changes an existing record only to `Unrecorded`.
+    pub async fn set_ending(&self, client: &Client, ending: Ending) -> Result<(), Failure> {
+        let id = id(ENDING, self.cluster_id);
+        match ending {
+            Ending::Unrecorded if self.ending(client).await? == ending => Ok(()),
+            Ending::Unrecorded => revoke(client, id).await,
+            Ending::Complete => grant(client, id, COMPLETE_TTL_S).await,
+            Ending::MustSkip => grant(client, id, TTL_S).await,
+        }
+    }
+
     /// Can be repeated.
     pub async fn promote(&self, client: &Client) -> Result<(), Failure> {
         grant(client, id(PROMOTION, self.cluster_id), TTL_S).await?;
@@ -104,7 +137,7 @@ impl Records {
     /// Revokes the records that a snapshot brought from other clusters. A later copy that is restored with such a
     /// cluster's peer URLs gets the same cluster ID, and would take those records for its own.
     pub async fn remove_inherited(&self, client: &Client) -> Result<(), Failure> {
-        let own = [PROMOTION, REST].map(|kind| id(kind, self.cluster_id));
+        let own = [PROMOTION, REST, ENDING].map(|kind| id(kind, self.cluster_id));
         for id in all_leases(client).await? {
             if is_record(id) && !own.contains(&id) {
                 revoke(client, id).await?;
@@ -131,7 +164,7 @@ fn id(kind: i64, cluster_id: u64) -> i64 {
 }
 
 fn is_record(id: i64) -> bool {
-    [PROMOTION, REST].contains(&(id >> CLUSTER_BITS))
+    [PROMOTION, REST, ENDING].contains(&(id >> CLUSTER_BITS))
 }
 
 fn rest_ttl_s(revision: i64) -> i64 {

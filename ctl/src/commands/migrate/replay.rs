@@ -25,7 +25,8 @@ use crate::commands::rpc;
 use crate::commands::support::revisions;
 use crate::failure::{Cause, Failure};
 
-pub const COMPACTED_PAST: &str = "the old cluster was compacted past the new cluster's revision";
+pub const COMPACTED_PAST: &str =
+    "the old cluster was compacted past the new cluster's revision, or has skipped revisions";
 
 /// The memory for revisions that wait to be replayed. Later ones are read from the old cluster once
 /// there is room, which works only until that cluster compacts them.

@@ -11,7 +11,7 @@ use super::comparison::{self, Compaction};
 use super::expiries::only_expiries_after;
 use super::fence::{Fence, check_not_after};
 use super::leases::LeaseMirror;
-use super::records::Records;
+use super::records::{Ending, Records};
 use super::replay::Replayer;
 use super::retry::{self, poll, retried, warn};
 use super::status::Status;
@@ -56,6 +56,8 @@ impl Finished {
             })?;
             line("The new cluster is promoted: `migrate` will never write to it again.")?;
         } else {
+            let record = async || Records::read(new).await?.set_ending(new, Ending::Complete).await;
+            retried(record).await?;
             err_line!(
                 "Note: when you switch, run `instarctl promote` with the new cluster's endpoints."
             );

@@ -70,6 +70,25 @@ pub async fn acknowledge(mut invocation: Invocation) -> Result<(), Failure> {
     }
 }
 
+pub async fn release(mut invocation: Invocation) -> Result<(), Failure> {
+    let [prefix] = invocation.arguments.clone().try_into().map_err(|_| {
+        Failure::arguments("module release takes one argument: the prefix that was a mount")
+    })?;
+    if !prefix.ends_with('/') {
+        return Err(Failure::arguments(format!(
+            "{prefix:?} is no mount: a mount ends with a slash"
+        )));
+    }
+    let (client, output) = connect(&mut invocation).await?;
+    let text = format!("Puts under {prefix} store ordinary keys.");
+    let modules = rpc!(client, Idempotent, module.release(pb::ReleaseMountRequest { prefix }))?;
+    if output.format == Format::Simple {
+        line(text)
+    } else {
+        output.print(&Reply::Modules(modules))
+    }
+}
+
 pub async fn rows(mut invocation: Invocation) -> Result<(), Failure> {
     let page_token = URL_SAFE_NO_PAD.decode(invocation.text("page")).map_err(|_| {
         Failure::arguments(

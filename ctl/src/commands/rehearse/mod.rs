@@ -116,6 +116,10 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         failure = lack_of_room(&scratch) => Some(Err(failure.into())),
     };
     report.warnings = engine.stop().await?;
+    report.warnings.push(
+        "after the take-over, a job that copies `member/snap/db` saves nothing: back up with `snapshot save`"
+            .to_owned(),
+    );
     match result {
         None => {
             return Err(Failure::new(

@@ -1,27 +1,53 @@
 //! Reports on a backup's extra buckets, for `snapshot status` and `snapshot restore`.
 //!
-//! A restore never omits a module or state machine without a warning.
+//! A restore omits a module or a user's state machine only if `--extra-buckets` says so.
 
 use std::fs::File;
 
 use instar_etcd::backup::{Backup, BackupError, Extra, ExtraSelection};
 use serde_json::json;
 
+use crate::command_line::Invocation;
 use crate::failure::Failure;
 use crate::output::{Format, line};
 use crate::{go, logging};
 
 /// Parses `--extra-buckets`.
-pub fn wanted(value: &str) -> Result<ExtraSelection, Failure> {
-    match value {
-        "current" => Ok(ExtraSelection::Current),
-        "modules" => Ok(ExtraSelection::Modules),
-        "all" => Ok(ExtraSelection::All),
-        "none" => Ok(ExtraSelection::None),
+pub fn wanted(invocation: &Invocation) -> Result<Option<ExtraSelection>, Failure> {
+    match invocation.text("extra-buckets").as_str() {
+        "" => Ok(None),
+        "current" => Ok(Some(ExtraSelection::Current)),
+        "modules" => Ok(Some(ExtraSelection::Modules)),
+        "all" => Ok(Some(ExtraSelection::All)),
+        "none" => Ok(Some(ExtraSelection::None)),
         other => Err(Failure::arguments(format!(
             "invalid --extra-buckets {other:?}: expected current, modules, all or none"
         ))),
     }
+}
+
+/// What to restore without `--extra-buckets`. Fails if that would leave out what a user has installed.
+pub fn without_a_choice(found: Option<&Extra>) -> Result<ExtraSelection, Failure> {
+    let Some(extra) = found.filter(|extra| extra.is_stale()) else {
+        return Ok(ExtraSelection::Current);
+    };
+    let modules = extra.manifest.modules.iter().map(|it| format!("the module {}", it.name));
+    let is_built_in = extra.manifest.is_built_in
+        || extra.first_machine.is_some()
+        || instar_library::released(&extra.manifest.machine).is_some();
+    let machine = (!is_built_in).then(|| "a state machine that you have deployed".to_owned());
+    let left_out = Vec::from_iter(modules.chain(machine));
+    if left_out.is_empty() {
+        return Ok(ExtraSelection::Current);
+    }
+    let message = format!(
+        "the backup has {}, but etcd has changed the keys since they were saved",
+        left_out.join(" and ")
+    );
+    Err(Failure::error(message).with_hint(
+        "choose with --extra-buckets=modules to keep the modules, --extra-buckets=all to keep the state \
+         machine too, or --extra-buckets=none to restore only etcd's data",
+    ))
 }
 
 /// Logs what a restore did with the file's extra buckets. `found` is `None` if they were not read.

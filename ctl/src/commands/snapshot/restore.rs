@@ -32,11 +32,11 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     let config = member_config(&invocation, &name, &urls)?;
     let data_dir = data_directory(&invocation)?;
     let options = RestoreOptions {
-        bump,
+        bump: invocation.is_given("bump-revision").then_some(bump),
         bump_ms: invocation.duration("bump-time").as_millis() as u64,
         without_hash: invocation.flag("skip-hash-check"),
         without_authentication: invocation.flag("drop-auth"),
-        extra_buckets: extra_buckets::wanted(&invocation.text("extra-buckets"))?,
+        extra_buckets: extra_buckets::wanted(&invocation)?,
     };
     let member = NewMember { data_dir: &data_dir, member_id: config.member_id };
     // The disk of the data directory has room for a state.
@@ -49,15 +49,16 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
 /// Options of a restore.
 #[derive(Clone, Copy, Debug)]
 pub struct RestoreOptions {
-    /// The amount to add to the latest revision and the log index.
-    pub bump: u64,
+    /// As in [`Restore`].
+    pub bump: Option<u64>,
     /// The amount to add to replicated time.
     pub bump_ms: u64,
     /// Skips the checksum, which the file need not have.
     pub without_hash: bool,
     /// Drops users and roles, and disables authentication.
     pub without_authentication: bool,
-    pub extra_buckets: ExtraSelection,
+    /// `None` restores them all, and refuses stale ones that hold modules or a state machine.
+    pub extra_buckets: Option<ExtraSelection>,
 }
 
 /// Creates the data directories for members of one cluster. The checksum is computed in parallel. A
@@ -107,11 +108,11 @@ pub fn for_inspection(invocation: &Invocation, flag: &str, data_dir: &Path) -> R
     let members =
         Vec::from_iter(cluster.members.iter().map(|it| NewMember { data_dir, member_id: it.id }));
     let options = RestoreOptions {
-        bump: 0,
+        bump: Some(0),
         bump_ms: 0,
         without_hash,
         without_authentication: false,
-        extra_buckets: ExtraSelection::Current,
+        extra_buckets: Some(ExtraSelection::Current),
     };
     fill(&file, &cluster, &members, options, &|| Ok(()))
 }
@@ -147,6 +148,10 @@ fn fill(
         backup
     };
     let RestoreOptions { bump, bump_ms, extra_buckets, .. } = options;
+    let extra_buckets = match extra_buckets {
+        Some(chosen) => chosen,
+        None => extra_buckets::without_a_choice(backup.extra().map_err(failed)?.as_ref())?,
+    };
     let has_extra = backup.has_extra();
     let restore =
         Restore { cluster, members, bump, bump_ms, extra_buckets, confirm: &|| Ok(confirm()?) };
@@ -215,9 +220,10 @@ fn data_directory(invocation: &Invocation) -> Result<PathBuf, Failure> {
         given if given.is_empty() => PathBuf::from(format!("{}.etcd", invocation.text("name"))),
         given => PathBuf::from(given),
     };
-    // A newly formatted volume has that entry.
+    // The entries of a newly formatted volume, and of an interrupted restore.
+    let is_ignored = |name: std::ffi::OsString| name == "lost+found" || name == "member.new";
     let is_empty = fs::read_dir(&data_dir).is_ok_and(|mut entries| {
-        entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+        entries.all(|entry| entry.is_ok_and(|entry| is_ignored(entry.file_name())))
     });
     if data_dir.exists() && !is_empty {
         let message = format!("data-dir {data_dir:?} not empty or could not be read");

@@ -42,7 +42,7 @@ pub async fn plan(plan: &mut Plan<'_>, spans: &[Span], revision: i64) -> Result<
             if group.is_empty() {
                 break;
             }
-            let deleted = deleted_later(client, &group, revision + 1..=latest).await?;
+            let deleted = deleted_later(client, &group, revision, latest).await?;
             for batch in group {
                 plan_batch(plan, batch, revision, &deleted).await?;
             }
@@ -61,7 +61,8 @@ fn complete(end: End) -> Result<(), Failure> {
 async fn deleted_later(
     client: &Client,
     group: &[Vec<Bytes>],
-    revisions: std::ops::RangeInclusive<i64>,
+    revision: i64,
+    latest: i64,
 ) -> Result<HashSet<Bytes>, Failure> {
     let mut keys: HashMap<&[u8], bool> =
         group.iter().flatten().map(|it| (&it[..], false)).collect();
@@ -69,10 +70,12 @@ async fn deleted_later(
     let [first, last] = [first, last].map(|key| key.copied().unwrap_or_default());
     let span = (Bytes::copy_from_slice(first), [last, b"\0"].concat().into());
     let mark = |event: past_events::Event| {
-        keys.get_mut(&event.key[..]).into_iter().for_each(|it| *it |= event.is_delete);
+        let is_later_delete = event.is_delete && event.revision > revision;
+        keys.get_mut(&event.key[..]).into_iter().for_each(|it| *it |= is_later_delete);
         Ok(())
     };
-    complete(past_events::read(client, span, revisions, mark).await?)?;
+    // Not from the next revision, which a new history may have skipped.
+    complete(past_events::read(client, span, revision..=latest, mark).await?)?;
     Ok(group.iter().flatten().filter(|key| keys[&key[..]]).cloned().collect())
 }
 

@@ -13,7 +13,6 @@ use instar_metrics::MachineStatus;
 use instar_node::kv_requests;
 use instar_runtime::{CallError, Entry, Fault, LocalFailure, Machine, QueryError};
 use instar_storage::{Overlay, View};
-use proto::AlarmKind;
 use proto::instar::v1::rolled_back::Cause;
 use proto::instar::{log as log_pb, v1 as pb};
 
@@ -211,7 +210,7 @@ fn active_readiness(
     let description = machine.description();
     let ready = |member_id: u64| {
         let is_out_of_service =
-            alarms.iter().any(|it| it.member_id == member_id && it.kind != AlarmKind::NoSpace);
+            alarms.iter().any(|it| it.member_id == member_id && it.kind.stops_member());
         let refusal =
             if is_out_of_service { "it is out of service, and its status says why" } else { "" };
         log_pb::Ready {

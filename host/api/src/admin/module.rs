@@ -120,6 +120,18 @@ pub async fn acknowledge(
     propose(handle, Kind::AcknowledgeReactions(seen)).await
 }
 
+pub async fn release(
+    Admin { shared, handle }: Admin<'_>,
+    pb::ReleaseMountRequest { prefix }: pb::ReleaseMountRequest,
+) -> Result<(), RequestError> {
+    if !shared.is_upgrade_finalised()? {
+        let message = "until the upgrade is finalised, a former mount ends after ten minutes, or with \
+                       a second `--unmount`";
+        return Err(reject(FAILED_PRECONDITION, message));
+    }
+    propose(handle, Kind::ReleaseMount(log_pb::ReleaseMount { prefix })).await
+}
+
 pub async fn rows(
     shared: &Shared,
     request: pb::ModuleRowsRequest,

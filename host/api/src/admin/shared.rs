@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use instar_config::Environment;
 use instar_node::Node;
 use instar_node::archive::Progress;
+use instar_node::backup::LastBackup;
 use instar_node::scheduler::Scheduler;
 use instar_runtime::{CallError, ComponentRegistry, Fault, LocalFailure, QueryError};
 use instar_storage::{StorageError, Views};
@@ -25,6 +27,7 @@ const RESOURCE_EXHAUSTED: u32 = 8;
 pub struct Shared {
     pub node: Arc<Node>,
     pub archive: Option<Arc<Progress>>,
+    pub last_backup: Arc<LastBackup>,
     pub views: Views,
     pub scheduler: Arc<Scheduler>,
     pub machines: Arc<ComponentRegistry>,
@@ -54,6 +57,13 @@ pub struct ModuleMeter {
 }
 
 impl Shared {
+    /// Until then, a member of the previous release would reject this release's new commands, and diverge.
+    pub(crate) fn is_upgrade_finalised(&self) -> Result<bool, RequestError> {
+        let slots = instar_apply::slots(&*self.views.latest());
+        let slots = slots.map_err(|error| self.storage_error(&error))?;
+        Ok(Environment::parse(&slots.environment) == Some(Environment::NEWEST))
+    }
+
     /// Converts a query error. After a storage error the member stops, or goes out of service until
     /// it is repaired.
     pub(crate) fn query_error(&self, error: QueryError) -> RequestError {

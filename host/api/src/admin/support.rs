@@ -23,6 +23,7 @@ pub(crate) const DEADLINE_EXCEEDED: u32 = 4;
 pub(crate) const NOT_FOUND: u32 = 5;
 pub(crate) const PERMISSION_DENIED: u32 = 7;
 pub(crate) const FAILED_PRECONDITION: u32 = 9;
+pub(crate) const UNIMPLEMENTED: u32 = 12;
 pub(crate) const INTERNAL: u32 = 13;
 
 pub(crate) fn reject(code: u32, message: impl std::fmt::Display) -> RequestError {

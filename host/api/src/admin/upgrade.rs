@@ -4,11 +4,14 @@
 use bytes::Bytes;
 use instar_apply::machine::upgrade::{has_activated, is_upgrade_on_probation};
 use instar_node::upgrade::UpgradeError;
+use proto::instar::log::host_command::Kind;
 use proto::instar::v1 as pb;
 
 use super::Admin;
 use super::shared::Shared;
-use super::support::{FAILED_PRECONDITION, PERMISSION_DENIED, reject, unavailable};
+use super::support::{
+    FAILED_PRECONDITION, PERMISSION_DENIED, UNIMPLEMENTED, propose, reject, unavailable,
+};
 use crate::error::RequestError;
 
 impl From<UpgradeError> for RequestError {
@@ -70,4 +73,15 @@ pub async fn check_upload(shared: &Shared) -> Result<(), RequestError> {
     let Some(disagreement) = upgrade.upload_disagreement().await else { return Ok(()) };
     let message = format!("{disagreement}; start the members with --machine-upgrades to allow it");
     Err(reject(PERMISSION_DENIED, message))
+}
+
+/// Before the upgrade is finalised, the cluster answers as one of the previous release.
+pub async fn skip_revisions(Admin { shared, handle }: Admin<'_>) -> Result<(), RequestError> {
+    if !shared.is_upgrade_finalised()? {
+        return Err(reject(
+            UNIMPLEMENTED,
+            "revisions cannot be skipped until the upgrade is finalised",
+        ));
+    }
+    propose(handle, Kind::SkipRevisions(instar_raft::history::skip_now())).await
 }

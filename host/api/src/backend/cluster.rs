@@ -57,6 +57,9 @@ pub trait MaintenanceBackend: StatusBackend + IdentityBackend {
         &self,
         slot: Slot,
     ) -> impl Future<Output = Result<BackupStream, RequestError>> + Send;
+
+    /// Notes that a client has received a whole backup.
+    fn record_backup(&self) -> impl Future<Output = ()> + Send;
 }
 
 /// The outcome of asking another member for its status.

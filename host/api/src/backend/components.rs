@@ -1,7 +1,6 @@
 //! The requests for state machines and modules.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use instar_apply::{Evaluation, LiveQuery, Mount, Via, Wait, Waiters};
 use instar_node::scheduler::Slot;
@@ -49,12 +48,10 @@ pub trait ProcedureBackend: KvBackend {
         slot: Slot,
     ) -> impl Future<Output = Result<QueryModuleResponse, RequestError>> + Send;
 
-    /// Authorises a live query and runs it once, on this member's latest state. The query's replicated
-    /// time is `ahead` of the real one.
+    /// Authorises a live query and runs it once, on this member's latest state.
     fn evaluate(
         &self,
         query: Arc<LiveQuery>,
-        ahead: Duration,
         slot: Slot,
     ) -> impl Future<Output = Result<Evaluation, RequestError>> + Send;
 

@@ -44,6 +44,9 @@ pub trait StatusBackend: MemberBackend {
 
     /// The members of the cluster, sorted by ID.
     fn members(&self) -> Vec<MemberRecord>;
+
+    /// The time since this member last sent a backup, or since the archive last had all of its writes.
+    fn backup_age(&self) -> std::time::Duration;
 }
 
 /// For `/metrics`.

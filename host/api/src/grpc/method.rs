@@ -82,6 +82,7 @@ methods! {
     "/instar.v1.Module/Discard" => ModuleDiscard,
     "/instar.v1.Module/Rollback" => ModuleRollback,
     "/instar.v1.Module/Acknowledge" => ModuleAcknowledge,
+    "/instar.v1.Module/Release" => ModuleRelease,
     "/instar.v1.Module/Rows" => ModuleRows,
     "/instar.v1.Module/Preview" => ModulePreview,
     "/instar.v1.Module/Call" => ModuleCall,
@@ -99,6 +100,7 @@ methods! {
     "/instar.v1.Cluster/RoundTrips" => RoundTrips,
     "/instar.v1.Cluster/ArchiveBase" => ArchiveBase,
     "/instar.v1.Cluster/RevisionTimes" => RevisionTimes,
+    "/instar.v1.Cluster/SkipRevisions" => SkipRevisions,
     "/instar.v1.Tenants/Change" => ChangeTenant,
     "/instar.v1.Tenants/List" => ListTenants,
     "/instar.v1.Tokens/SignOut" => SignOut,
@@ -156,12 +158,12 @@ impl Method {
             Lock | Unlock | Campaign | Proclaim | Resign | ModuleCall => true,
             MemberAdd | MemberRemove | MemberUpdate | MemberPromote | AddReplica => true,
             MoveLeader | TransferLeader | Defragment | Downgrade | UpgradeFinalise => true,
-            ArchiveBase | MachineRepair | ChangeTenant | SignOut => true,
+            ArchiveBase | SkipRevisions | MachineRepair | ChangeTenant | SignOut => true,
             MachinePut | MachinePrepare | MachineActivate | MachineRollback | MachineFinalise => {
                 true
             }
             ModulePut | ModuleActivate | ModuleConfigure | ModuleDisable | ModuleRemove
-            | ModuleDiscard | ModuleRollback | ModuleAcknowledge => true,
+            | ModuleDiscard | ModuleRollback | ModuleAcknowledge | ModuleRelease => true,
             Auth(AuthMethod::Authenticate) => false,
             Auth(AuthMethod::Other(request)) => !matches!(
                 request,

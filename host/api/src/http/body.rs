@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 
 use crate::grpc::call;
 
-pub(crate) enum RequestBody {
+pub enum RequestBody {
     Http1(Incoming),
     Http2(RecvStream),
 }
@@ -19,6 +19,13 @@ pub(crate) enum RequestBody {
 impl Body for RequestBody {
     type Data = Bytes;
     type Error = io::Error;
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            RequestBody::Http1(body) => body.is_end_stream(),
+            RequestBody::Http2(body) => body.is_end_stream(),
+        }
+    }
 
     fn poll_frame(
         self: Pin<&mut Self>,

@@ -32,7 +32,10 @@ pub(crate) async fn health<C: KvBackend + StatusBackend>(
     };
     // Another member's stall does not make this one unhealthy. If this one is stalled, the read
     // reports why.
-    let alarms = status.alarms.iter().filter(|alarm| alarm.kind != AlarmKind::Stalled);
+    let alarms = status
+        .alarms
+        .iter()
+        .filter(|alarm| matches!(alarm.kind, AlarmKind::NoSpace | AlarmKind::Corrupt));
     let alarm = { alarms }.find(|alarm| !query.has("exclude", alarm.kind.name()));
     // Such a member may also lack room or report no leader, but that is not the cause.
     let stops_requests =

@@ -1,6 +1,7 @@
 //! The HTTP endpoints and the gateway over HTTP/2. With TLS, etcd serves them on the same
 //! connection as gRPC, and tells the two apart by content type.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::{Request, Response};
-use http_body::Body;
+use http_body::{Body, Frame};
 use http_body_util::BodyExt;
 use instar_config::logging;
 
@@ -34,14 +35,21 @@ pub(crate) fn is_plain_http<C>(client: &Client<C>, request: &Request<RecvStream>
 pub(crate) async fn serve<C: Backend>(
     client: Arc<Client<C>>,
     request: Request<RecvStream>,
+    response: SendResponse<Bytes>,
+) {
+    respond(router::serve(client, request.map(RequestBody::Http2)), response).await;
+}
+
+/// Sends a reply once it is ready, unless the client cancels the request first.
+pub(crate) async fn respond(
+    reply: impl Future<Output = Result<HttpResponse, Infallible>>,
     mut response: SendResponse<Bytes>,
 ) {
-    let reply = tokio::select! {
+    let Ok(reply) = tokio::select! {
         biased;
-        reply = router::serve(client, request.map(RequestBody::Http2)) => reply,
+        reply = reply => reply,
         _ = poll_fn(|cx| response.poll_reset(cx)) => return,
     };
-    let Ok(reply) = reply;
     if let Err(Disconnected) = send(reply, response).await {
         logging::debug!("client disconnected before the HTTP response was sent");
     }
@@ -69,8 +77,9 @@ async fn send(reply: HttpResponse, mut response: SendResponse<Bytes>) -> Result<
                 return Ok(());
             }
         };
-        if let Ok(data) = frame.into_data() {
-            call::send_with_flow_control(&mut stream, data).await?;
+        match frame.into_data().map_err(Frame::into_trailers) {
+            Ok(data) => call::send_with_flow_control(&mut stream, data).await?,
+            Err(trailers) => return Ok(stream.send_trailers(trailers.unwrap_or_default())?),
         }
     }
     Ok(stream.send_data(Bytes::new(), true)?)
@@ -78,7 +87,6 @@ async fn send(reply: HttpResponse, mut response: SendResponse<Bytes>) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use http_body::Frame;
     use http_body_util::StreamBody;
 
     use super::*;

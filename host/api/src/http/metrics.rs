@@ -67,6 +67,7 @@ async fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Ga
         db_size_in_use_bytes: status.db_size_in_use_bytes,
         state_file_bytes: status.state_file_bytes,
         disk: backend.disk(),
+        backup_age_s: backend.backup_age().as_secs(),
         quota_bytes: quota_bytes(&service.settings),
         peers: members.filter(|id| *id != own).collect(),
         alarms: status.alarms.iter().map(|alarm| alarm.kind.name()).collect(),

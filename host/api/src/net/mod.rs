@@ -5,6 +5,7 @@ pub(crate) mod drain;
 pub(crate) mod http2;
 pub(crate) mod listener;
 pub(crate) mod malformed;
+pub(crate) mod protocol;
 pub(crate) mod rewind;
 pub(crate) mod socket;
 pub(crate) mod window;

@@ -1,7 +1,6 @@
 //! Calls and queries of a module's procedures.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use instar_apply::{Evaluation, Handle, LiveQuery, MachineDigest, ModuleQuery, Via, Wait};
 use instar_config::logging::shell_word;
@@ -58,10 +57,9 @@ pub async fn evaluate(
     pool: &QueryPool,
     slot: Slot,
     query: Arc<LiveQuery>,
-    ahead: Duration,
 ) -> Result<Evaluation, RequestError> {
     let (views, machines, live) = (shared.views.clone(), shared.machines.clone(), query.clone());
-    let time_ms = shared.node.raft.time_ms().saturating_add(ahead.as_millis() as u64);
+    let time_ms = shared.node.raft.time_ms();
     let evaluation = pool.run_charged(slot, move |_| {
         instar_apply::evaluate_live_query(&views.latest(), &machines, &live, time_ms)
     });

@@ -431,6 +431,7 @@ async fn dispatch_rare<C: Backend>(
         | Method::MachineRollback
         | Method::MachineFinalise
         | Method::MachineRepair
+        | Method::SkipRevisions
         | Method::UpgradeStatus
         | Method::UpgradeFinalise => machine::unary(service, method, caller, message).await,
         Method::ModuleList
@@ -440,6 +441,7 @@ async fn dispatch_rare<C: Backend>(
         | Method::ModuleDiscard
         | Method::ModuleRollback
         | Method::ModuleAcknowledge
+        | Method::ModuleRelease
         | Method::ModuleRows
         | Method::ModuleConfigure
         | Method::ModuleStatistics => module::unary(service, method, caller, message).await,

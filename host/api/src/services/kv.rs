@@ -65,7 +65,36 @@ pub(crate) async fn unary<C: ProcedureBackend>(
             return Box::pin(mount::get(service, caller, mount, message)).await;
         }
     }
+    if kind == EtcdRequest::Alarm && hides_lost_writes(caller) {
+        return Box::pin(alarm_for_etcd_tools(service, caller, request, admission, rate)).await;
+    }
     serve(service, caller, kind, request, message.len(), admission, rate).await
+}
+
+/// Tools on etcd's Go client take any alarm for an unhealthy member: `etcdctl endpoint health` fails as a probe,
+/// and operators replace the member, with the only copy of those writes.
+pub(super) fn hides_lost_writes(caller: Caller<'_>) -> bool {
+    let user_agent = caller.headers.get(http::header::USER_AGENT).and_then(|it| it.to_str().ok());
+    user_agent.is_some_and(|it| it.contains("grpc-go"))
+}
+
+async fn alarm_for_etcd_tools<C: KvBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: Bytes,
+    admission: Admission,
+    rate: Rate,
+) -> Result<Frame, Status> {
+    let (revision, body) = if admission.route == Route::Write {
+        let written = admission::write(service, caller, request, WriteCost::NONE, rate).await?;
+        (written.revision, written.body)
+    } else {
+        let response = read(service, caller, request, admission).await?;
+        (response.revision, response.body)
+    };
+    let mut response = decode::<proto::etcdserverpb::AlarmResponse>(&body)?;
+    response.alarms.retain(|alarm| alarm.alarm != proto::AlarmKind::LostWrites.number());
+    Ok(service.response(revision, &response))
 }
 
 async fn put<C: ProcedureBackend>(

@@ -64,6 +64,7 @@ pub(crate) async fn history<C: LoadBackend>(
         member: Some(member),
         samples: part.samples,
         archive: part.archive,
+        backup_age_s: part.backup_age_s,
     };
     let members = ask_all(service, &request).await.into_iter().map(history).collect();
     Ok(service.response(service.backend.revision(), &pb::HistoryResponse { header: None, members }))
@@ -127,6 +128,7 @@ async fn of_member<C: LoadBackend>(service: &Service<C>, request: &LoadRequest) 
             if seconds == 0 { Duration::MAX } else { Duration::from_secs(seconds.into()) };
         response.samples = service.load.samples.recent(Instant::now(), max_age);
         response.archive = service.backend.archive_status();
+        response.backup_age_s = Some(service.backend.backup_age().as_secs());
     }
     if request.with_tenants {
         let tenants = service.clients.tenants.report();

@@ -70,6 +70,12 @@ pub(crate) async fn unary<C: AdminBackend>(
         Method::UpgradeFinalise => {
             return Ok(Frame::message(&upgrade::finalise(caught_up(service).await?).await?));
         }
+        Method::SkipRevisions => {
+            decode::<pb::SkipRevisionsRequest>(message)?;
+            upgrade::skip_revisions(caught_up(service).await?).await?;
+            let response = pb::SkipRevisionsResponse::default();
+            return Ok(service.response(service.backend.revision(), &response));
+        }
         Method::MachineRepair => {
             return Ok(Frame::message(&machine::repair(admin, decode(message)?).await?));
         }

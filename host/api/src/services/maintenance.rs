@@ -32,7 +32,11 @@ pub(crate) async fn status<C: MaintenanceBackend>(
     decode::<pb::StatusRequest>(message)?;
     check_metadata(service, caller, true)?;
     identity::require_authenticated(service, caller).await?;
-    Ok(Frame::message(&own_status(service)))
+    let mut status = own_status(service);
+    if super::kv::hides_lost_writes(caller) {
+        status.errors.retain(|error| !error.contains(proto::AlarmKind::LostWrites.name()));
+    }
+    Ok(Frame::message(&status))
 }
 
 pub(super) fn own_status<C: StatusBackend>(service: &Service<C>) -> pb::StatusResponse {
@@ -130,6 +134,7 @@ pub(crate) async fn snapshot<C: MaintenanceBackend>(
     let error = match &sent {
         Ok(Ok(())) => {
             let took = started.elapsed();
+            service.backend.record_backup().await;
             tracing::info!(
                 "total-bytes" = size_bytes,
                 ?took,

@@ -31,6 +31,7 @@ pub(crate) async fn unary<C: AdminBackend>(
         Method::ModuleList
         | Method::ModuleRows
         | Method::ModuleAcknowledge
+        | Method::ModuleRelease
         | Method::ModuleRollback => {}
         _ => check_upgrades_allowed(service)?,
     }
@@ -46,6 +47,7 @@ pub(crate) async fn unary<C: AdminBackend>(
         Method::ModuleDiscard => module::discard(admin, decode(message)?).await?,
         Method::ModuleRollback => roll_back(service, admin, decode(message)?).await?,
         Method::ModuleAcknowledge => module::acknowledge(admin, decode(message)?).await?,
+        Method::ModuleRelease => module::release(admin, decode(message)?).await?,
         Method::ModuleRows => {
             return Ok(Frame::message(&module::rows(admin.shared, decode(message)?).await?));
         }

@@ -211,6 +211,10 @@ impl Fake {
 }
 
 impl StatusBackend for Fake {
+    fn backup_age(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
     fn status(&self) -> NodeStatus {
         NodeStatus {
             awaited: None,
@@ -520,6 +524,8 @@ impl LoadBackend for Fake {
 }
 
 impl MaintenanceBackend for Fake {
+    async fn record_backup(&self) {}
+
     async fn defragment(&self) -> Result<(), RequestError> {
         self.db_size_bytes.store(4096, Ordering::SeqCst);
         Ok(())
@@ -570,12 +576,7 @@ impl ProcedureBackend for Fake {
         unsupported()
     }
 
-    async fn evaluate(
-        &self,
-        _: Arc<LiveQuery>,
-        _: std::time::Duration,
-        _: Slot,
-    ) -> Result<Evaluation, RequestError> {
+    async fn evaluate(&self, _: Arc<LiveQuery>, _: Slot) -> Result<Evaluation, RequestError> {
         unsupported()
     }
 

@@ -71,7 +71,7 @@ fn decision(route: Route, has_gateway: bool) -> (&'static [Role], Guard, &'stati
 /// Instar's own methods, and whether each always needs `--machine-upgrades` on a public address. The two
 /// rollbacks and `Machine/Finalise` need it unless they concern what an upgrade has activated. That depends
 /// on the state, so the end-to-end cases `self_upgrade::` check it.
-const METHODS: [(&str, bool); 43] = [
+const METHODS: [(&str, bool); 45] = [
     ("Browse/Level", false),
     ("Browse/Measure", false),
     ("Browse/Search", false),
@@ -79,6 +79,7 @@ const METHODS: [(&str, bool); 43] = [
     ("Cluster/ArchiveBase", false),
     ("Cluster/RevisionTimes", false),
     ("Cluster/RoundTrips", false),
+    ("Cluster/SkipRevisions", false),
     ("Cluster/Status", false),
     ("Cluster/TransferLeader", false),
     ("Load/Follow", false),
@@ -109,6 +110,7 @@ const METHODS: [(&str, bool); 43] = [
     ("Module/Preview", false),
     ("Module/Put", true),
     ("Module/Query", false),
+    ("Module/Release", false),
     ("Module/Remove", true),
     ("Module/Rollback", false),
     ("Module/Rows", false),

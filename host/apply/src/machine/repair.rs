@@ -155,15 +155,15 @@ fn correct(
 
 /// `None` if the machine fails, as it does while a later entry has more rows to correct. All members
 /// then keep the derived tables that they have.
-fn rebuild(machine: &Machine, view: &View) -> Result<Option<Rebuild>, ApplyFailure> {
+pub(crate) fn rebuild(machine: &Machine, view: &View) -> Result<Option<Rebuild>, ApplyFailure> {
     match whole_state::rebuild(machine, view, &mut |_, _| ControlFlow::Continue(())) {
         Ok(derived) => {
-            tracing::info!("a repair has rebuilt the derived tables");
+            tracing::info!("rebuilt the derived tables");
             Ok(Some(derived))
         }
         Err(Unproven::Local(failure)) => Err(failure.into()),
         Err(error) => {
-            tracing::warn!("a repair has left the derived tables as they are: {error}");
+            tracing::warn!("cannot rebuild the derived tables, so they stay as they are: {error}");
             Ok(None)
         }
     }

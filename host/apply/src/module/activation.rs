@@ -23,6 +23,9 @@ use crate::machine::context::MachineContext;
 /// The timer that runs a module's activation hook. The module sets it again for each further step.
 pub(super) const HOOK_TIMER: &[u8] = b"instar.activate";
 
+/// The timer that tells a module that it has missed the changes made while it was disabled.
+const ENABLED_TIMER: &[u8] = b"instar.enabled";
+
 /// How far a module's activation hook has come.
 #[derive(Debug, PartialEq, Eq)]
 pub enum HookState {
@@ -71,13 +74,19 @@ pub(crate) fn complete(
 ) -> Result<Result<(), Rejection>, ApplyFailure> {
     let Some(slot) = module_slot(overlay, name)? else { return Ok(Ok(())) };
     let view = context.view();
-    let is_new_version = module_slot(&*view, name)?.is_none_or(|it| it.digest != slot.digest);
-    if let Err(rejection) = ActiveModule::load(overlay, context.registry, slot)? {
-        return Ok(Err(rejection));
-    }
+    let earlier = module_slot(&*view, name)?;
+    let is_new_version = earlier.as_ref().is_none_or(|it| it.digest != slot.digest);
+    let is_enabled_again = slot.enabled && earlier.is_some_and(|it| !it.enabled);
+    let notices_enabling = match ActiveModule::load(overlay, context.registry, slot)? {
+        Ok(module) => module.code.description().notices_enabling,
+        Err(rejection) => return Ok(Err(rejection)),
+    };
     let failed_cursor = take_failure(overlay, name)?;
     let step = |payload| Timer { after_ms: 0, every_ms: 0, payload };
     let now_ms = view.applied_state().time_ms;
+    if is_enabled_again && notices_enabling && context.module_rules().reports_enabling {
+        timers::write(overlay, name, ENABLED_TIMER, Some(step(Bytes::new())), now_ms)?;
+    }
     if is_new_version {
         // Without a hook, the steps that the previous version has left are cancelled.
         let timer = if has_hook { Some(step(Bytes::new())) } else { None };

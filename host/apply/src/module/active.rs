@@ -45,6 +45,8 @@ pub struct ActiveModules {
     /// The mounts of all modules, including disabled ones.
     mounts: Mounts,
     former_mounts: FormerMounts,
+    /// What the modules see added to the log index.
+    pub(super) index_offset: u64,
     /// The state's environment. `None` if they were not loaded from a state.
     environment: Option<Environment>,
     /// The instance that serves their reads, and the machine that it belongs to.
@@ -73,6 +75,18 @@ pub(super) enum Work {
     Timer(pb::FireTimer),
 }
 
+fn index_offset(tables: &impl Tables) -> Result<u64, StorageError> {
+    Ok(match host_table::row::<pb::IndexOffset>(tables, host_table::INDEX_OFFSET_ROW)? {
+        Some(row) if environment_of(tables)?.rules().modules.offsets_index => row.offset,
+        _ => 0,
+    })
+}
+
+/// The index of a view's last entry, as modules see it.
+pub(super) fn index_of(view: &View) -> Result<u64, StorageError> {
+    Ok(view.applied_state().applied_index().saturating_add(index_offset(view)?))
+}
+
 impl ActiveModules {
     /// Loads the modules that the state lists as enabled. After a restart or a snapshot install
     /// they are compiled and initialised here, which blocks applying.
@@ -94,10 +108,11 @@ impl ActiveModules {
         }
         let environment = Some(environment_of(tables)?);
         let former_mounts = FormerMounts::read(tables)?;
-        Ok(Self { modules, mounts, former_mounts, environment, querier: Mutex::default() })
+        let (index_offset, querier) = (index_offset(tables)?, Mutex::default());
+        Ok(Self { modules, mounts, former_mounts, index_offset, environment, querier })
     }
 
-    /// Loads the enabled modules of `overlay`, if they, the mounts or the environment have changed.
+    /// Loads the enabled modules of `overlay`, if they, or anything that they depend on, have changed.
     pub fn reload(
         &self,
         overlay: &Overlay,
@@ -107,6 +122,7 @@ impl ActiveModules {
         if slots.iter().filter(|slot| slot.enabled).eq(self.iter().map(|it| &it.slot))
             && Mounts::of(&slots) == self.mounts
             && FormerMounts::read(overlay)? == self.former_mounts
+            && index_offset(overlay)? == self.index_offset
             && Some(environment_of(overlay)?) == self.environment
         {
             return Ok(None);

@@ -291,7 +291,8 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         check: impl FnOnce(&Written) -> Result<(), Fault>,
     ) -> Result<Finished, Stop> {
         let access = self.access(module, mode)?;
-        let moment = Moment { index: self.index, time_ms: self.time_ms, revision };
+        let index = self.index.saturating_add(self.modules.index_offset);
+        let moment = Moment { index, time_ms: self.time_ms, revision };
         let budget = self.fuel_left(module);
         let mut fuel = budget;
         let result = module.code.run(hook, access, moment, &mut fuel);

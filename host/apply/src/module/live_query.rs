@@ -53,8 +53,8 @@ pub struct LiveResult {
 pub struct Evaluation {
     pub result: LiveResult,
     pub reads: Arc<ReadSet>,
-    /// Whether the query has asked for the wall-clock time.
-    pub has_read_clock: bool,
+    /// False if the module declares that its queries ignore the time, and this one has read no clock.
+    pub may_depend_on_time: bool,
 }
 
 /// Blocks until the query has returned.
@@ -82,7 +82,7 @@ pub fn evaluate_live_query(
     };
     let recorder = Recorder::default();
     let query = ModuleQuery { request, identity, via: Via::Mount, time_ms };
-    let Page { response, has_read_clock } =
+    let Page { response, may_depend_on_time } =
         query::run(view, registry, query, |access| recorder.wrap(access))?;
     if !response.next_page_token.is_empty() {
         let message = "the query's result has more than one page, and a watch delivers only whole \
@@ -94,7 +94,7 @@ pub fn evaluate_live_query(
         .ok_or_else(|| Fault::new("its result is too large for an event"))?;
     let index = view.applied_state().applied_index();
     let result = LiveResult { index, time_ms, fingerprint, event: Arc::new(event) };
-    Ok(Evaluation { result, reads: Arc::new(recorder.finish()), has_read_clock })
+    Ok(Evaluation { result, reads: Arc::new(recorder.finish()), may_depend_on_time })
 }
 
 /// Checks the user's permission to get the key, and returns the identity to run the query with.

@@ -56,7 +56,7 @@ pub fn preview_reactions(
     changes.sort_by(|a, b| a.key.cmp(&b.key));
     changes.dedup_by(|a, b| a.key == b.key);
     let applied = view.applied_state();
-    let (index, revision) = (applied.applied_index(), applied.revision.max(1));
+    let (index, revision) = (super::active::index_of(view)?, applied.revision.max(1));
     let is_authenticated = auth_state::is_enabled(view)?;
     let preview = Preview {
         view,

@@ -17,7 +17,7 @@ use proto::instar::kv;
 use proto::instar::v1::{CallModuleRequest, QueryModuleRequest, QueryModuleResponse};
 use serde::de::DeserializeOwned;
 
-use super::active::{ActiveModule, environment_of};
+use super::active::{ActiveModule, environment_of, index_of};
 use super::commands::{failed, module_slot, not_enabled, row_prefix};
 use super::mounts::Via;
 use super::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
@@ -54,7 +54,7 @@ pub fn query_module(
 
 pub(super) struct Page {
     pub response: QueryModuleResponse,
-    pub has_read_clock: bool,
+    pub may_depend_on_time: bool,
 }
 
 /// Like [`query_module`]. `wrap` may put a layer between the module and the state.
@@ -92,7 +92,7 @@ pub(super) fn run(
     };
 
     let access = module.access(Box::new(reader), view.clone(), rand::random(), Environment::NEWEST);
-    let moment = Moment { index: applied.applied_index(), time_ms, revision };
+    let moment = Moment { index: index_of(view)?, time_ms, revision };
     let hook = Hook::Query { procedure, argument, cursor };
     let budget = module.settings.query_fuel;
     let mut fuel = budget;
@@ -112,7 +112,8 @@ pub(super) fn run(
     };
     let response =
         QueryModuleResponse { result: reply.body, revision: revision as i64, next_page_token };
-    Ok(Page { response, has_read_clock })
+    let may_depend_on_time = has_read_clock || !module.code.description().queries_ignore_time;
+    Ok(Page { response, may_depend_on_time })
 }
 
 /// Rejects a read at a revision from before the caller's tenant was created. An unrestricted query reads with the
@@ -158,7 +159,7 @@ pub fn would_wait(
         Some(Ok(Some(_)) | Err(Failed::Rejected(_))) => return Ok(None),
         Some(Err(Failed::Storage(error))) => return Err(error.into()),
     }
-    let (index, revision) = (applied.applied_index(), applied.revision.max(1));
+    let (index, revision) = (index_of(view)?, applied.revision.max(1));
     let reader = Box::new(reader(view, registry, revision, identity));
     let access = module.access(reader, view.clone(), rand::random(), Environment::NEWEST);
     let hook = Hook::Call { procedure: target.procedure, argument };
@@ -181,7 +182,7 @@ pub(super) fn ask<T: DeserializeOwned + Default>(
     fuel: u64,
 ) -> Result<Result<T, conventions::Unanswered>, QueryError> {
     let applied = view.applied_state();
-    let (index, revision) = (applied.applied_index(), applied.revision.max(1));
+    let (index, revision) = (index_of(view)?, applied.revision.max(1));
     let mode = ReadMode::Query { is_historical: false, restriction: None };
     let access = Access {
         prefixes: grants.into(),

@@ -73,10 +73,11 @@ async fn directories(bucket: &AmazonS3, prefix: String) -> Result<Vec<String>, S
         let page = bucket.list_paginated(Some(&prefix), options.clone()).await?;
         let found = page.result.common_prefixes.iter().filter_map(Path::filename);
         names.extend(found.map(str::to_owned));
-        if page.page_token.is_none() {
+        // As in `object_store`'s own loop, which takes no partial name as a prefix, an empty token ends it.
+        options.page_token = page.page_token.filter(|token| !token.is_empty());
+        if options.page_token.is_none() {
             return Ok(names);
         }
-        options.page_token = page.page_token;
     }
 }
 

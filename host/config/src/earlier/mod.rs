@@ -24,7 +24,8 @@ impl Environment {
             Self::V9 => &rows::V9,
             Self::V10 => &rows::V10,
             Self::V11 => &rows::V11,
-            Self::V12 | Self::V13 => &rows::CURRENT,
+            Self::V12 => &rows::V12,
+            Self::V13 => &rows::CURRENT,
         }
     }
 }

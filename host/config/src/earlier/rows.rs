@@ -46,7 +46,21 @@ pub const CURRENT: Rules = Rules {
         allows_repeated_writes: true,
         records_versions: true,
         records_missed_reactions: true,
+        keeps_former_mounts: true,
+        offsets_index: true,
+        reports_enabling: true,
     },
+};
+
+/// Release 0.7.0.
+pub const V12: Rules = Rules {
+    modules: ModuleRules {
+        keeps_former_mounts: false,
+        offsets_index: false,
+        reports_enabling: false,
+        ..CURRENT.modules
+    },
+    ..CURRENT
 };
 
 /// Release 0.6.0.
@@ -56,9 +70,9 @@ pub const V11: Rules = Rules {
         allows_repeated_writes: false,
         records_versions: false,
         records_missed_reactions: false,
-        ..CURRENT.modules
+        ..V12.modules
     },
-    ..CURRENT
+    ..V12
 };
 
 /// Release 0.5.0.

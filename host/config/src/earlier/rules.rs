@@ -79,6 +79,12 @@ pub struct ModuleRules {
     pub expires_request_ids: bool,
     /// Whether puts under a prefix are rejected for a while after it was a mount.
     pub guards_former_mounts: bool,
+    /// Whether they stay rejected until an operator releases the prefix.
+    pub keeps_former_mounts: bool,
+    /// Whether a skip of revisions also raises the log index that modules see.
+    pub offsets_index: bool,
+    /// Whether a module can ask for a timer when it is enabled again.
+    pub reports_enabling: bool,
     /// Whether a module can name other procedures to run in a transaction.
     pub has_transaction_procedures: bool,
     /// Whether a role that may use a procedure may use it with any path.

@@ -10,6 +10,7 @@ mod discovery;
 mod metrics;
 mod section;
 mod security;
+mod takeover;
 mod unused;
 mod upgrades;
 
@@ -82,6 +83,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Flag> {
     [
         FLAGS,
         upgrades::FLAGS,
+        takeover::FLAGS,
         metrics::FLAGS,
         discovery::FLAGS,
         security::FLAGS,

@@ -160,6 +160,8 @@ pub struct Config {
     pub discovery: Option<Discovery>,
     /// Start as the only member of the cluster, removing all others.
     pub force_new_cluster: bool,
+    /// Whether a take-over may leave out the keys of etcd's v2 API.
+    pub drops_v2_keys: bool,
     pub strict_reconfig_check: bool,
     /// Whether clients may replace the state machine even over non-loopback addresses.
     pub machine_upgrades: bool,
@@ -372,6 +374,7 @@ impl Config {
             discovery,
             initial_cluster_state: cluster_state(given),
             force_new_cluster: boolean(given, "force-new-cluster"),
+            drops_v2_keys: !["not-yet", "write-only"].contains(&&*text(given, "v2-deprecation")),
             strict_reconfig_check: boolean(given, "strict-reconfig-check"),
             machine_upgrades: boolean(given, "machine-upgrades"),
             auto_finalise_delay: auto_join::delay_or_never(given, "auto-finalise-delay")?,

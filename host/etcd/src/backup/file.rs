@@ -95,15 +95,9 @@ impl<S: Source> Backup<S> {
         bump: u64,
         bump_ms: u64,
     ) -> Result<(u64, u64), BackupError> {
-        let (mut index, time_ms) =
+        let (index, time_ms) =
             extra.map_or((0, 0), |extra| (extra.manifest.index, extra.manifest.time_ms));
-        self.scan("meta", |key, value| {
-            // A value of the wrong length is rejected later, with the other rows.
-            if let (b"consistent_index", Ok(own)) = (key, value.try_into()) {
-                index = index.max(u64::from_be_bytes(own));
-            }
-            Ok(())
-        })?;
+        let index = index.max(self.meta_number(b"consistent_index")?);
         if index.max(time_ms) > POSITION_MAX {
             Err(BackupError::Position)
         } else if bump > POSITION_MAX - index {
@@ -113,8 +107,25 @@ impl<S: Source> Backup<S> {
         }
     }
 
+    /// The Raft term in which the backup was saved.
+    pub(crate) fn term(&self) -> Result<u64, BackupError> {
+        Ok(self.meta_number(b"term")?.min(POSITION_MAX))
+    }
+
+    /// 0 if the row is missing. A value of the wrong length is rejected later, with the other rows.
+    fn meta_number(&self, name: &[u8]) -> Result<u64, BackupError> {
+        let mut number = 0;
+        self.scan("meta", |key, value| {
+            if key == name {
+                number = value.try_into().map_or(0, u64::from_be_bytes);
+            }
+            Ok(())
+        })?;
+        Ok(number)
+    }
+
     /// Returns the current revision without reading all keys.
-    fn revision(&self) -> Result<u64, BackupError> {
+    pub(crate) fn revision(&self) -> Result<u64, BackupError> {
         let main = |bytes: &[u8]| Revision::decode(bytes).map_or(0, |revision| revision.main);
         let mut latest = main(&self.database.last_key(b"key")?.unwrap_or_default());
         // A compaction may have removed the last rows.

@@ -41,7 +41,7 @@ pub fn history(view: &View) -> io::Result<Option<History>> {
         revision: history.revision,
         is_forced: history.origin() == Origin::Forced,
     };
-    let has_ancestor = history.origin() != Origin::First;
+    let has_ancestor = history.ancestor_id != 0;
     Ok(Some(History { id: history.id, ancestor: has_ancestor.then_some(ancestor) }))
 }
 

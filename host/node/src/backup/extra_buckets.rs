@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::ops::ControlFlow;
 
+use instar_runtime::BUILT_IN;
 use instar_storage::backup::extra_buckets::{
     BUCKET, FIRST_MACHINE, FORMAT, MANIFEST, Manifest, ModuleRecord, TableRecord, has_bucket, pack,
 };
@@ -44,6 +45,8 @@ pub(crate) fn write<W: Write>(
         history: history_id.map(|id| format!("{id:016x}")).unwrap_or_default(),
         tables,
         environment: slots.environment,
+        is_built_in: machine
+            == instar_storage::host_table::digest_name(&component_digest(BUILT_IN)),
         machine,
         modules: modules.collect(),
     };

@@ -9,6 +9,8 @@
 //! writes it. It needs no room on the member's disk, and bounded memory.
 
 mod extra_buckets;
+mod last_backup;
+pub mod replaced;
 mod stream;
 
 use std::collections::BTreeMap;
@@ -22,8 +24,12 @@ use instar_config::ETCD_CLUSTER_VERSION;
 use instar_raft::MemberRecord;
 use instar_storage::backup::{AUTH_BUCKETS, META, Place, TABLE_BUCKETS, place_of_meta_row};
 use instar_storage::{StorageError, TableId, Tables, View};
+use prost::Message;
+use proto::AlarmKind;
+use proto::etcdserverpb::AlarmMember;
 use thiserror::Error;
 
+pub use self::last_backup::LastBackup;
 pub use self::stream::BackupStream;
 use crate::limits;
 
@@ -138,6 +144,11 @@ fn write_buckets(
 
 /// A row's key within `bucket`, or `None` if the row belongs elsewhere.
 fn key_in<'k>(bucket: &str, key: &'k [u8]) -> Option<&'k [u8]> {
+    // That alarm is about a file of one member, and would fail the health checks of etcd.
+    let is_lost_writes = |it: AlarmMember| it.alarm == AlarmKind::LostWrites.number();
+    if bucket == "alarm" && AlarmMember::decode(key).is_ok_and(is_lost_writes) {
+        return None;
+    }
     if bucket != META && !AUTH_BUCKETS.contains(&bucket) {
         return Some(key);
     }

@@ -3,7 +3,7 @@
 //!
 //! A member in the minority quarantines itself at once, and raises the CORRUPT alarm with its own
 //! id. As in etcd, the alarm blocks writes in the whole cluster. When the operator disarms it, the
-//! member replaces its state with the leader's and serves again.
+//! member saves its state as a backup, replaces it with the leader's, and serves again.
 //!
 //! A replica raises no alarm, because the alarm would block the voters' writes. It replaces its
 //! state without waiting for the operator.
@@ -23,9 +23,10 @@ use instar_storage::Views;
 use proto::{Alarm, AlarmKind};
 use tokio::time::Instant;
 
+use crate::backup::{SnapshotError, replaced};
 use crate::limits;
-use crate::peer_queries::{has_peer_applied, query_leader};
-use crate::{Node, kv_requests, stall_alarm};
+use crate::peer_queries::{has_leaders_log, has_peer_applied, query_leader};
+use crate::{Node, background, kv_requests, stall_alarm};
 
 /// How often digests are compared and alarms are checked.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -81,6 +82,8 @@ enum Stage {
     Raised,
     /// The operator disarmed it.
     Disarmed,
+    /// The member has then saved its state.
+    Saved,
 }
 
 impl Stage {
@@ -91,6 +94,7 @@ impl Stage {
             (Stage::Raised | Stage::Disarmed, false) => Stage::Disarmed,
             // Raised again after it was disarmed: the state is still replaced.
             (Stage::Disarmed, true) => Stage::Disarmed,
+            (Stage::Saved, _) => Stage::Saved,
         }
     }
 }
@@ -112,7 +116,7 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier, has
         }
         if why == Some(OutOfService::Corrupt) {
             node.raft.start_leadership_transfer().await;
-            stage = handle_quarantine(&node, stage).await;
+            stage = handle_quarantine(&node, &views, stage).await;
             continue;
         }
         stage = Stage::ToBeRaised;
@@ -138,7 +142,8 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier, has
             Some(_) => stall_alarm::raise(&node).await,
         }
         skipped += 1;
-        if compared_index != Some(applied) || skipped >= IDLE_INTERVALS {
+        let is_due = compared_index != Some(applied) || skipped >= IDLE_INTERVALS;
+        if is_due && has_leaders_log(&node.status, &views) {
             let agrees = check_digests(&node).await;
             (compared_index, skipped) = (agrees.then_some(applied), 0);
         }
@@ -212,7 +217,7 @@ async fn poll_stage(node: &Node, stage: Stage) -> Stage {
     stage.seen(kv_requests::alarms(&body).contains(&corrupt(node.member_id())))
 }
 
-async fn handle_quarantine(node: &Node, before: Stage) -> Stage {
+async fn handle_quarantine(node: &Node, views: &Views, before: Stage) -> Stage {
     let mut stage = poll_stage(node, before).await;
     if stage == Stage::ToBeRaised {
         node.propose_unattended(kv_requests::raise(corrupt(node.member_id())));
@@ -236,13 +241,38 @@ async fn handle_quarantine(node: &Node, before: Stage) -> Stage {
         }
         Stage::Raised => {}
         Stage::Disarmed => {
-            tracing::info!("the alarm was disarmed; installing the leader's state");
-            if let Err(error) = node.reinstall().await {
-                tracing::warn!(error = %error, "cannot install the leader's state; retrying");
+            if save_state(node, views).await {
+                stage = Stage::Saved;
+                reinstall(node).await;
             }
         }
+        Stage::Saved => reinstall(node).await,
     }
     stage
+}
+
+/// Returns whether the state may be replaced. The other members may be the wrong ones.
+async fn save_state(node: &Node, views: &Views) -> bool {
+    let (directory, view, first) = (node.directory.clone(), views.latest(), node.machines.first());
+    let saved = background::run("save-state", move |_| replaced::save(&directory, view, first));
+    match saved.await.unwrap_or_else(|error| Err(error.into())) {
+        Ok(path) => tracing::warn!(backup = %path.display(), "saved this member's diverged state"),
+        Err(SnapshotError::File(error)) => {
+            tracing::warn!(%error, "cannot save this member's diverged state; free space, or replace the member");
+            return false;
+        }
+        Err(error) => {
+            tracing::warn!(%error, "this member's diverged state is too damaged for a backup")
+        }
+    }
+    true
+}
+
+async fn reinstall(node: &Node) {
+    tracing::info!("the alarm was disarmed; installing the leader's state");
+    if let Err(error) = node.reinstall().await {
+        tracing::warn!(error = %error, "cannot install the leader's state; retrying");
+    }
 }
 
 #[cfg(test)]

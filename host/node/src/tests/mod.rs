@@ -143,6 +143,7 @@ impl TestCluster {
                 kept_entries: 100,
                 kept_bytes: u64::MAX,
                 log_cache_bytes: 1 << 20,
+                directory: snapshots.with_file_name(""),
                 snapshot_directory: snapshots.clone(),
                 client_runtimes: 1,
                 request_timeout: Duration::from_secs(7),

@@ -68,6 +68,20 @@ impl Segment {
         self.next - self.from
     }
 
+    /// The first revision after `revision`, if a new history has skipped `revision`. Such a revision has no
+    /// row, and the next row has no key.
+    fn end_of_skip(&self, revision: i64) -> Option<i64> {
+        let mut later = self.pages.iter().filter_map(|page| {
+            page.events.get(page.events.partition_point(|event| event.revision < revision))
+        });
+        let end = match later.next() {
+            Some(event) => event.key().is_empty().then_some(event.revision),
+            None => (self.next <= self.revision).then_some(self.next),
+        };
+        // An empty store is at revision 1, and has no row for it.
+        end.filter(|end| revision > 1 && revision < *end)
+    }
+
     /// The entries of `State::lagging` that this segment can serve.
     fn covered_range(&self) -> Range<(i64, WatcherKey)> {
         (self.from, 0)..(self.next.max(self.compacted).max(self.from), 0)
@@ -310,7 +324,7 @@ impl State {
     }
 
     /// Starts a delivery to all watchers that the segment covers. Those whose next revision is
-    /// compacted are cancelled here.
+    /// compacted are cancelled here, and those that were asked to start at a skipped revision.
     fn begin_delivery(&mut self, segment: &Segment) -> Delivery {
         let covered: Vec<_> = self.lagging.range(segment.covered_range()).copied().collect();
         let mut recipients = Vec::new();
@@ -320,12 +334,16 @@ impl State {
                 continue;
             }
             watcher.needs_compaction_check = false;
-            if next < segment.compacted && !Bug::CompactionNotReported.is_planted() {
+            let compact_revision = if next < segment.compacted {
+                (!Bug::CompactionNotReported.is_planted()).then_some(segment.compacted)
+            } else {
+                segment.end_of_skip(next).filter(|_| next == watcher.start_revision)
+            };
+            if let Some(compact_revision) = compact_revision {
                 RarePath::WatchCompacted.reached();
                 let stream = watcher.stream;
                 let id = watcher.id;
                 self.set_sync_state(key, SyncState::Compacted);
-                let compact_revision = segment.compacted;
                 self.push(stream, WatchMessage::Compacted { id, compact_revision });
             } else {
                 recipients.push(key);

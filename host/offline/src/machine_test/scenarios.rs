@@ -117,7 +117,9 @@ fn ranges(script: &mut Script, keys: Keys<'_>) {
     script.write_history(keys);
     for sort_target in 0..=4 {
         for sort_order in 0..=2 {
-            script.accept(RangeRequest { sort_target, sort_order, limit: 2, ..keys.all() });
+            // Without an order, libraries before 1.0.8 apply the limit before they sort.
+            let limit = if sort_order == 0 && sort_target != 0 { 0 } else { 2 };
+            script.accept(RangeRequest { sort_target, sort_order, limit, ..keys.all() });
         }
     }
     for revision in 1..=7 {

@@ -24,7 +24,6 @@ use proto::instar::v1::ServingState;
 use tokio::sync::{Notify, watch};
 
 use super::timer::{ElectionTimer, Timing};
-use crate::limits;
 use crate::log::store::LogStore;
 use crate::reconfigure::changer::MembershipChanger;
 use crate::state_machine::Raft;
@@ -32,6 +31,7 @@ use crate::status::MemberStatus;
 use crate::transport::client::{PeerError, Peers};
 use crate::transport::peer_state::PeerState;
 use crate::types::{TypeConfig, Vote, priority};
+use crate::{history, limits};
 
 /// An ID that no member has.
 const NO_MEMBER: u64 = 0;
@@ -246,7 +246,15 @@ impl Elections {
         self.timer.lock().expedite(Instant::now(), delay);
         loop {
             let vote = self.follow().await?;
-            self.lead(vote, membership).await?;
+            let history = self.status.members.applied().history;
+            match history::term_to_begin(history, vote.leader_id.term) {
+                // Only an elected member raises the term, so one that starts late deposes no leader.
+                Some(term) => {
+                    self.grant_unrequested(vote, Vote::new(term, NO_MEMBER)).await?;
+                    self.timer.lock().expedite(Instant::now(), Duration::ZERO);
+                }
+                None => self.lead(vote, membership).await?,
+            }
         }
     }
 
@@ -355,6 +363,10 @@ impl Elections {
             Some(next_id) => Vote::new(term, next_id),
             None => Vote::new(term + 1, NO_MEMBER),
         };
+        self.grant_unrequested(own, vote).await
+    }
+
+    async fn grant_unrequested(&self, own: Vote, vote: Vote) -> Result<(), Stopped> {
         let last_log_id = self.log.last_log_id();
         let leadership_transfer_from = Some(Vote { committed: true, ..own });
         self.raft.vote(VoteRequest { vote, last_log_id, leadership_transfer_from }).await.map(drop)

@@ -5,8 +5,8 @@
 //! committed and acknowledged to clients without this member knowing. The other members count as removed from
 //! then on.
 //!
-//! If the cluster has a history ID (`history`), it gets a new one, so that the other members cannot mix with
-//! this one if they return.
+//! The cluster begins a new history (`history`), so that the other members cannot mix with this one if they
+//! return, and so that it reuses none of their revisions and terms.
 
 use std::collections::BTreeMap;
 
@@ -48,14 +48,17 @@ pub fn force_new_cluster(
     let alone = Membership::from(BTreeMap::from([(own_id, own)]));
 
     let voted_term = recovered.vote.map_or(0, |vote| vote.leader_id.term);
-    let leader_id = LeaderId { term: voted_term.max(last.leader_id.term) + 1, node_id: own_id };
-    let log_id = LogId { leader_id, index: last.index + 1 };
-    let mut entries = vec![Entry { log_id, payload: EntryPayload::Membership(alone) }];
-    if membership.history.is_some() {
-        let payload = EntryPayload::Normal(Command::of_host(history::begin_command(true)));
-        entries.push(Entry { log_id: LogId { index: log_id.index + 1, ..log_id }, payload });
-    }
-    let log_id = entries.last().map_or(log_id, |entry| entry.log_id);
+    let term = history::term_after(voted_term.max(last.leader_id.term));
+    let leader_id = LeaderId { term, node_id: own_id };
+    let log_id = LogId { leader_id, index: last.index + 2 };
+    let begin = Command::of_host(history::begin_command(true, Some(history::skip_now())));
+    let entries = [
+        Entry {
+            log_id: LogId { leader_id, index: last.index + 1 },
+            payload: EntryPayload::Membership(alone),
+        },
+        Entry { log_id, payload: EntryPayload::Normal(begin) },
+    ];
     let vote = Vote { leader_id, committed: true };
     let batch = LogBatch {
         entries: entries.iter().map(|it| (it.log_id.index, types::entry_to_row(it))).collect(),

@@ -4,9 +4,11 @@
 //! to disk with group commit. [`recovery`] and [`force_new_cluster`] run before Raft starts.
 
 pub mod begin;
+pub(crate) mod commit_file;
 mod error;
 pub(crate) mod flush_callbacks;
 pub(crate) mod force_new_cluster;
+pub(crate) mod lost_entries;
 pub(crate) mod recovery;
 pub(crate) mod sizes;
 pub mod store;

@@ -36,6 +36,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::error::LogError;
 use super::sizes::LogSizes;
@@ -69,6 +70,8 @@ struct Shared {
     /// The state on disk covers the log up to this index. Written by the apply thread.
     durable_applied_index: Arc<AtomicU64>,
     status: Arc<MemberStatus>,
+    /// Notified of each commit in a cluster of several members.
+    commits: Notify,
 }
 
 #[derive(Default)]
@@ -128,6 +131,7 @@ impl LogStore {
                 cache_bytes,
                 durable_applied_index,
                 status,
+                commits: Notify::new(),
             }),
         }
     }
@@ -151,6 +155,22 @@ impl LogStore {
     /// The index up to which the state on disk covers the log.
     pub fn durable_applied_index(&self) -> u64 {
         self.shared.durable_applied_index.load(Ordering::Acquire)
+    }
+
+    /// The last entry that this member knows to be committed.
+    pub fn committed(&self) -> Option<LogId> {
+        let tail = self.shared.tail.lock();
+        tail.committed.max(tail.last_purged)
+    }
+
+    /// Waits until there was a commit since the last call, and returns the latest.
+    pub async fn next_commit(&self) -> LogId {
+        loop {
+            self.shared.commits.notified().await;
+            if let Some(committed) = self.committed() {
+                return committed;
+            }
+        }
     }
 
     pub fn last_log_id(&self) -> Option<LogId> {
@@ -479,6 +499,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let Some(committed) = committed else { return Ok(()) };
         self.shared.tail.lock().commit(committed)?;
         self.shared.writer.note_committed(committed.index, types::log_id_to_row(&committed));
+        if !self.shared.status.members.is_alone() {
+            self.shared.commits.notify_one();
+        }
         Ok(())
     }
 

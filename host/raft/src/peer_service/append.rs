@@ -18,12 +18,14 @@ use super::identity::IdentityCheck;
 use super::inflow::{Inflow, ReadCounter, Responses};
 use super::response::{ResponseStream, invalid, stopped};
 use crate::election::driver::Elections;
+use crate::log::lost_entries;
 use crate::log::store::LogStore;
 use crate::log::sync_scheduler::SyncScheduler;
 use crate::state_machine::Raft;
-use crate::status::LeaderReport;
+use crate::status::{LeaderReport, MemberStatus};
 use crate::transport::client::Peers;
 use crate::transport::client::append::CARRIES_ENTRIES;
+use crate::transport::snapshot::Received;
 use crate::types::{self, DecodeError, LogId, TypeConfig};
 
 /// Notifies the election driver when a stream ends for any reason.
@@ -112,6 +114,7 @@ impl AppendService {
             let request = append_request(message).map_err(invalid)?;
             let result = match open.elections().heard_leader(request.vote) {
                 Ok(()) => {
+                    check_has_committed(&log, peers.status(), &request)?;
                     peers.status().clock.observe_term(request.vote.leader_id.term);
                     peers.status().room.set_reported(room_bytes);
                     peers.status().service.follow(Some(report));
@@ -141,6 +144,13 @@ impl AppendService {
         }))
     }
 
+    /// Fails if a state of the current leader's lacks an entry that is committed here.
+    pub fn check_snapshot(&self, received: &Received) -> Result<(), Status> {
+        let last = received.snapshot.meta.last_log_id;
+        let ids = received.first_entries.iter().copied().chain(last);
+        lost_entries::check(&self.log, self.peers.status(), ids, last.map_or(0, |id| id.index))
+    }
+
     /// Feeds requests into openraft's pipeline, which responds to each of them. The first rejected
     /// request ends the stream.
     fn append_entries(
@@ -158,9 +168,9 @@ impl AppendService {
         let awaited = responses.clone();
         let messages =
             messages.inspect_ok(move |it| awaited.lock().unanswered.push_back(it.unanswered));
-        let status = self.peers.status().clone();
+        let (log, status) = (self.log.clone(), self.peers.status().clone());
         let requests =
-            disk_space::admitted(messages, self.log.clone(), status).map(move |message| {
+            disk_space::admitted(messages, log.clone(), status.clone()).map(move |message| {
                 let message = message?;
                 let from = identity_check.admit(message.identity.as_ref())?;
                 let traffic = traffic.get_or_init(|| metrics().peers.traffic(from));
@@ -168,7 +178,9 @@ impl AppendService {
                 let is_deferrable = message.unhurried;
                 let request = append_request(message).map_err(invalid)?;
                 // A stale leader receives the higher vote from openraft, in response order.
-                open.elections().heard_leader(request.vote).ok();
+                if open.elections().heard_leader(request.vote).is_ok() {
+                    check_has_committed(&log, &status, &request)?;
+                }
                 match request.entries.last() {
                     Some(last) if is_deferrable => {
                         sync_scheduler.expect_deferrable(last.log_id.index)
@@ -208,6 +220,17 @@ impl AppendService {
         let last = stream::once(rejection).filter_map(std::future::ready);
         Box::pin(results.chain(last))
     }
+}
+
+/// Fails if the current leader's request shows that it lacks an entry that is committed here.
+fn check_has_committed(
+    log: &LogStore,
+    status: &MemberStatus,
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> Result<(), Status> {
+    let AppendEntriesRequest { prev_log_id, entries, leader_commit, .. } = request;
+    let ids = entries.iter().map(|entry| entry.log_id).chain(*prev_log_id).chain(*leader_commit);
+    lost_entries::check(log, status, ids, leader_commit.map_or(0, |id| id.index))
 }
 
 fn leader_report(heartbeat: &pb::AppendRequest) -> LeaderReport {

@@ -48,11 +48,12 @@ use super::read::leader_client::LeaderClient;
 use super::read::leadership_check::{LeadershipCheck, ReadState};
 use super::reconfigure::changer::{Attempt, MembershipChanger};
 use super::reconfigure::wire as change_messages;
-use super::state_machine::{Raft, Snapshot, snapshot_of};
+use super::state_machine::{Raft, snapshot_of};
 use super::status::MemberStatus;
 use super::transport::client::{PeerError, Peers};
 use super::transport::error::SnapshotError;
 use super::transport::snapshot as snapshot_stream;
+use super::transport::snapshot::Received;
 use super::types::{self, DecodeError, Proposal, TypeConfig, Vote};
 use crate::limits;
 
@@ -190,11 +191,15 @@ impl PeerService {
     async fn install(
         &self,
         vote: Vote,
-        snapshot: Snapshot,
+        received: Received,
     ) -> Result<Response<pb::SnapshotResponse>, Status> {
         let _installing = self.peers.begin_install();
         let vote = match self.elections.heard_leader(vote) {
-            Ok(()) => self.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?.vote,
+            Ok(()) => {
+                self.appends.check_snapshot(&received)?;
+                let installed = self.raft.install_full_snapshot(vote, received.snapshot);
+                installed.await.map_err(stopped)?.vote
+            }
             Err(higher) => higher,
         };
         Ok(Response::new(pb::SnapshotResponse { vote: Some(types::vote_to_pb(&vote)) }))
@@ -263,7 +268,7 @@ impl Peer for PeerService {
         )
         .await
         .map_err(|error| self.reject_snapshot(error))?;
-        self.install(received.vote, received.snapshot).await
+        self.install(received.vote, received).await
     }
 
     async fn delegate_snapshot(
@@ -276,7 +281,7 @@ impl Peer for PeerService {
         let vote = types::vote_from_pb(header.vote).map_err(invalid)?;
         let fetched = sources::fetch_delegated(&self.peers, &self.zone, vote, header, source_ids);
         match fetched.await.map_err(|error| self.reject_snapshot(error))? {
-            Some(snapshot) => self.install(vote, snapshot).await,
+            Some(received) => self.install(vote, received).await,
             None => Ok(Response::new(pb::SnapshotResponse { vote: None })),
         }
     }

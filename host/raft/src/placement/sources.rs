@@ -13,6 +13,7 @@ use super::race;
 use crate::state_machine::Snapshot;
 use crate::transport::client::{PeerError, Peers};
 use crate::transport::error::SnapshotError;
+use crate::transport::snapshot::Received;
 use crate::types::{self, DecodeError, Membership, Vote};
 
 /// The member that needs a snapshot.
@@ -85,7 +86,7 @@ pub async fn fetch_delegated(
     vote: Vote,
     header: pb::SnapshotHeader,
     source_ids: Vec<u64>,
-) -> Result<Option<Snapshot>, SnapshotError> {
+) -> Result<Option<Received>, SnapshotError> {
     let last = header.last_log_id.ok_or(DecodeError::Missing("log id"))?;
     let membership = header.last_membership.ok_or(DecodeError::Missing("membership"))?;
     let membership = types::stored_membership_from_pb(membership)?;
@@ -98,7 +99,7 @@ pub async fn fetch_delegated(
         Ok(received) if has_later_leader(&received.snapshot, received.vote, vote) => Ok(None),
         Ok(received) => {
             RarePath::SnapshotDelegated.reached();
-            Ok(Some(received.snapshot))
+            Ok(Some(received))
         }
         Err(mut failures) => match failures.pop() {
             Some((_, PeerError::Transfer(error @ SnapshotError::NoSpace(_)))) => Err(error),

@@ -15,6 +15,8 @@ pub enum EvictionReason {
     LostData,
     /// Its log lacks the entry with this index, which it has acknowledged.
     LostEntry(u64),
+    /// It has committed entries that its leader lacks. That leader has committed up to this index.
+    HasLostWrites { leader_committed: u64 },
     /// It was admitted, but has received no data, and no leader connects to it.
     NeverJoined,
 }

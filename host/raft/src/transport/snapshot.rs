@@ -23,6 +23,7 @@ use super::error::SnapshotError;
 use super::snapshot_progress::{Direction, TransferReport};
 use super::snapshot_sink::ChunkSink;
 use crate::limits;
+use crate::membership::AppliedMembership;
 use crate::state_machine::{Snapshot, SnapshotData, SnapshotMeta, applied_state};
 use crate::temporary_file::TemporaryFile;
 use crate::types::{self, Vote};
@@ -111,6 +112,8 @@ fn send_chunks(view: Arc<View>, sink: &mut ChunkSink) -> Result<(), snapshot::Wr
 pub struct Received {
     pub vote: Vote,
     pub snapshot: Snapshot,
+    /// Those of the state's `AppliedMembership`.
+    pub first_entries: Vec<types::LogId>,
 }
 
 /// Verifies the chunks that follow the header, and builds a state file from them.
@@ -179,7 +182,8 @@ where
     }
     let meta = SnapshotMeta { last_log_id: applied, last_membership };
     let snapshot = Snapshot { meta, snapshot: SnapshotData::File(file) };
-    Ok(Received { vote, snapshot })
+    let first_entries = AppliedMembership::decode(&state.membership)?.first_entries;
+    Ok(Received { vote, snapshot, first_entries })
 }
 
 /// Returns the snapshot's applied state.

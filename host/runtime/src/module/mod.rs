@@ -68,6 +68,10 @@ pub(crate) struct Code {
     description: Arc<ModuleDescription>,
 }
 
+/// The custom sections with which a module makes the declarations of its description.
+const NOTICES_ENABLING_SECTION: &str = "instar-notices-enabling";
+const IGNORES_TIME_SECTION: &str = "instar-queries-ignore-time";
+
 impl Code {
     /// `component` is what the program was compiled from.
     pub fn new(program: Program, component: &[u8]) -> Result<Self, RuntimeError> {
@@ -76,6 +80,9 @@ impl Code {
             Program::V2(program) => program.describe()?,
         };
         description.name = given_name(component).unwrap_or(description.name);
+        description.queries_ignore_time = custom_section(component, IGNORES_TIME_SECTION).is_some();
+        description.notices_enabling =
+            custom_section(component, NOTICES_ENABLING_SECTION).is_some();
         for (what, text) in [("name", &description.name), ("version", &description.version)] {
             // Names are used in paths.
             if !is_name(text) || text.contains('/') {
@@ -92,12 +99,18 @@ impl Code {
 /// The name that `--as` has appended to a component. Each instance of a module is thereby a
 /// component of its own, which is versioned and removed independently.
 fn given_name(component: &[u8]) -> Option<String> {
+    let name = custom_section(component, MODULE_NAME_SECTION)?;
+    Some(String::from_utf8_lossy(name).into_owned())
+}
+
+/// The content of the last custom section with this name.
+fn custom_section<'c>(component: &'c [u8], name: &str) -> Option<&'c [u8]> {
     let sections = Parser::new(0).parse_all(component).map_while(Result::ok);
-    let names = sections.filter_map(|section| match section {
-        Payload::CustomSection(it) if it.name() == MODULE_NAME_SECTION => Some(it.data()),
+    let named = sections.filter_map(|section| match section {
+        Payload::CustomSection(it) if it.name() == name => Some(it.data()),
         _ => None,
     });
-    names.last().map(|name| String::from_utf8_lossy(name).into_owned())
+    named.last()
 }
 
 impl Module {

@@ -25,6 +25,10 @@ pub struct ModuleDescription {
     pub serves: Hooks,
     /// The version of the module interface, 1 or 2.
     pub interface: u32,
+    /// Whether the module declares that no result of a query depends on the replicated time.
+    pub queries_ignore_time: bool,
+    /// Whether it wants a timer when it is enabled again.
+    pub notices_enabling: bool,
 }
 
 /// The exports that the module wants called.

@@ -81,6 +81,7 @@ pub fn inspect(
     instar_storage::finish_set_aside(path)?;
     let lacks_identity = has_lost_identity(path)?;
     if !DataDir::exists(path) && !lacks_identity {
+        DataDir::check_no_unfinished_restore(path)?;
         // Without the flag, a start that fails leaves no directory behind.
         if config.auto_join.is_some() {
             DataDir::check_empty(path)?;
@@ -139,6 +140,7 @@ pub fn create(config: &Config, identity: Identity, machine: &[u8]) -> Result<Fil
 /// Opens the log, honouring `--wal-dir` and `--unsafe-no-fsync`.
 fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerError> {
     data.claim_log(config.wal_dir.as_deref())?;
+    data.restore_checksums()?;
     if config.unsafe_no_fsync && !config.is_ephemeral {
         tracing::warn!(
             "fsync is disabled for the log (--unsafe-no-fsync): a power loss may lose \

@@ -112,7 +112,13 @@ impl Is {
             |first: Option<Member>| first.into_iter().chain(members(0).split_off(1)).collect();
         let here = || with_first(Some(member(SUCCESSOR, "a", "a", 90)));
         let forced = |revision| {
-            Some(History { id: 2, origin: Origin::Forced.into(), ancestor_id: 1, revision })
+            Some(History {
+                id: 2,
+                origin: Origin::Forced.into(),
+                ancestor_id: 1,
+                revision,
+                ..History::default()
+            })
         };
         let (members, history) = match self {
             Self::Pending => return Answer::Pending,

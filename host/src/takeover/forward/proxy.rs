@@ -8,17 +8,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use http::header::UPGRADE;
+use http::header::{CONNECTION, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
 use instar_api::Protocols;
 use instar_api::proxying::{
-    self, Detached, HTTP1_HEADERS, HttpResponse, Inspected, JSON, Port, TEXT, check_etcd_route,
-    error, gateway_unavailable, is_grpc, reply, report_http1, secure,
+    self, Detached, HttpResponse, JSON, Port, RequestBody, TEXT, check_etcd_route, error,
+    gateway_unavailable, is_grpc, reply, secure,
 };
 use instar_config::{HttpConfig, logging};
 use instar_etcd::majority::{NO_UPSTREAM, VOTERS_HEADER};
@@ -77,7 +75,7 @@ impl Proxy {
             has_certificate: user_name.is_some(),
             connection: Mutex::default(),
         });
-        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        let respond = move |request: Request<RequestBody>| {
             let client = client.clone();
             async move {
                 // `doctor` calls a service of Instar's to find out what serves an endpoint.
@@ -89,33 +87,16 @@ impl Proxy {
                 }
                 Ok::<_, Infallible>(response)
             }
-        });
-        let mut builder = auto::Builder::new(TokioExecutor::new());
-        builder.http1().timer(TokioTimer::new()).header_read_timeout(limits::FIRST_BYTES_TIMEOUT);
-        builder.http1().max_headers(HTTP1_HEADERS);
-        builder
-            .http2()
-            .initial_stream_window_size(limits::CALL_WINDOW_BYTES)
-            .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
-            .max_concurrent_streams(limits::CONCURRENT_CALLS)
-            .max_header_list_size(limits::HEADER_LIST_BYTES);
-        let io = TokioIo::new(Inspected::new(stream, address, None));
+        };
         tokio::select! {
-            served = builder.serve_connection(io, service) => {
-                if let Err(error) = served {
-                    if let Some(error) = error.downcast_ref() {
-                        report_http1(address, error);
-                    }
-                    logging::debug!(%error, "a forwarded connection failed");
-                }
-            }
+            () = proxying::serve_connection(stream, address, respond) => {}
             _ = stopped.changed(), if !was_stopped => {}
         }
     }
 }
 
 impl Client {
-    async fn respond(&self, request: Request<Incoming>) -> HttpResponse {
+    async fn respond(&self, request: Request<RequestBody>) -> HttpResponse {
         let is_grpc = is_grpc(&request);
         let is_for_metrics = self.port.protocols == Protocols::MetricsOnly;
         let (head, body) = request.into_parts();
@@ -175,7 +156,7 @@ impl Client {
         found.ok().and_then(|found| found.ok()?.clone()).ok_or(NO_UPSTREAM)
     }
 
-    async fn call(&self, request: Request<Incoming>) -> Result<HttpResponse, &'static str> {
+    async fn call(&self, request: Request<RequestBody>) -> Result<HttpResponse, &'static str> {
         let upstream = self.upstream(request.headers()).await?;
         let has_only_certificate =
             self.has_certificate && proxying::token(request.headers()).is_none();
@@ -197,7 +178,7 @@ impl Client {
         Ok(response.map(|body| body.map_frame(explain_missing_user).boxed_unsync()))
     }
 
-    async fn gateway(&self, request: Request<Incoming>) -> Result<HttpResponse, &'static str> {
+    async fn gateway(&self, request: Request<RequestBody>) -> Result<HttpResponse, &'static str> {
         let Upstream { target, .. } = self.upstream(request.headers()).await?;
         if target.is_secure() {
             relayed(&target, self.send(&target, request)).await
@@ -209,7 +190,7 @@ impl Client {
     async fn send(
         &self,
         target: &Arc<Target>,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
     ) -> io::Result<Response<Incoming>> {
         let mut connection = self.connection.lock().await;
         let mut sender = match &*connection {
@@ -235,10 +216,14 @@ async fn relayed(
     response: impl Future<Output = io::Result<Response<Incoming>>>,
 ) -> Result<HttpResponse, &'static str> {
     let mut abandoned = Box::pin(target.clone().abandoned());
-    let response = tokio::select! {
+    let mut response = tokio::select! {
         response = response => response.map_err(lost)?,
         () = &mut abandoned => return Err(CONNECTION_LOST),
     };
+    // These concern only the upstream connection, and HTTP/2 forbids them.
+    for name in [CONNECTION, TRANSFER_ENCODING] {
+        response.headers_mut().remove(name);
+    }
     Ok(response.map(|body| {
         if body.is_end_stream() {
             return Default::default();

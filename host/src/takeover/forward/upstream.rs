@@ -35,7 +35,7 @@ const NO_USER: &str = "etcdserver: user name is empty";
 /// Far above the response to a probe, which holds no key.
 const PROBE_RESPONSE_BYTES: usize = 4_096;
 
-pub type Body = UnsyncBoxBody<Bytes, hyper::Error>;
+pub type Body = UnsyncBoxBody<Bytes, io::Error>;
 pub type Sender = http2::SendRequest<Body>;
 
 /// What is known of the members that run etcd.

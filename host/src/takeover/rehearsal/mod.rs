@@ -70,9 +70,6 @@ fn prepare(job: &Job) -> Result<Option<Comparison>, Reply> {
             etcd.member_id
         )));
     }
-    if etcd.has_v2_keys {
-        tracing::warn!("etcd has keys of the v2 API, which are not taken over");
-    }
     // Some of them may be uncommitted.
     etcd.writes = Vec::new();
     let tail = etcd.tail(&wal).map_err(comparison::failed)?;

@@ -39,6 +39,9 @@ pub struct Manifest {
     /// The remaining fields are a summary for operators. Restore uses the rows.
     pub environment: String,
     pub machine: String,
+    /// Whether `machine` is the built-in state machine of the release that wrote this. 0.7.0 omits it.
+    #[serde(default)]
+    pub is_built_in: bool,
     pub modules: Vec<ModuleRecord>,
 }
 

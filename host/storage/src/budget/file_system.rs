@@ -22,6 +22,8 @@ pub(super) const PAGE_BYTES: u64 = 4096;
 const EXT4: u32 = 0xef53;
 /// ext4 keeps 2 % of its blocks, and at most this many, even from root.
 const EXT4_INTERNAL_BLOCKS: u64 = 4096;
+/// The inode number that Linux gives its initial user namespace.
+const INITIAL_USER_NAMESPACE: u64 = 0xefff_fffd;
 
 /// The free space of the file system that has `path`, for a program that is not a running member.
 pub fn free_bytes(path: &Path) -> io::Result<Option<u64>> {
@@ -40,7 +42,7 @@ pub(super) fn space(path: &Path) -> io::Result<Option<Space>> {
     // `f_bfree` includes the blocks that ext4 reserves for root. On other file systems, not even root can use
     // more than `f_bavail`.
     if disk.f_bfree > disk.f_bavail && statfs(path)?.f_type as u32 == EXT4 {
-        if rustix::process::geteuid().is_root() {
+        if may_use_roots_blocks()? {
             let internal = EXT4_INTERNAL_BLOCKS.min(disk.f_blocks / 40);
             free = free.max(disk.f_bfree.saturating_sub(internal));
         } else {
@@ -50,6 +52,16 @@ pub(super) fn space(path: &Path) -> io::Result<Option<Space>> {
     let [total_bytes, free_bytes, root_bytes] =
         [disk.f_blocks, free, for_root].map(|blocks| blocks.saturating_mul(disk.f_frsize));
     Ok(Some(Space { total_bytes, free_bytes, root_bytes }))
+}
+
+/// The root of a rootless container is an ordinary user to the file system.
+fn may_use_roots_blocks() -> io::Result<bool> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(false);
+    }
+    // The file is missing if the kernel has no user namespaces.
+    let namespace = if_found(fs::metadata("/proc/self/ns/user"))?;
+    Ok(namespace.is_none_or(|it| it.ino() == INITIAL_USER_NAMESPACE))
 }
 
 /// Whether punching a hole may lose its space. Btrfs frees an extent only once no part of it is in use.

@@ -38,7 +38,8 @@ pub fn initial_log(cluster: &InitialCluster, point: RestorePoint) -> InitialLog 
         log_id: Some(log_id),
         membership: Some(pb::Membership { configs: vec![voters], members }),
         removed_member_ids: Vec::new(),
-        history: history(point),
+        history: point.history,
+        first_entries: Vec::new(),
     };
     let encoded_id = Bytes::from(log_id.encode_to_vec());
     InitialLog {
@@ -50,16 +51,6 @@ pub fn initial_log(cluster: &InitialCluster, point: RestorePoint) -> InitialLog 
             ..LogBatch::default()
         },
     }
-}
-
-/// The new history, whose ID the first leader chooses. A backup without one may be for an earlier
-/// release, which would drop the record.
-fn history(point: RestorePoint) -> Option<pb::History> {
-    if point.history_id == 0 {
-        return None;
-    }
-    let origin = pb::history::Origin::Restored.into();
-    Some(pb::History { id: 0, origin, ancestor_id: point.history_id, revision: point.revision })
 }
 
 fn record(member: &InitialMember) -> pb::Member {

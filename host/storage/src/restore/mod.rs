@@ -12,6 +12,7 @@ pub(crate) mod initial_log;
 use std::path::Path;
 
 use instar_config::InitialCluster;
+use proto::instar::log::History;
 
 use self::builder::create_data_dir;
 use crate::{AppliedState, DataDir, DataDirError, Identity, RestoreBuilder, TableSpec};
@@ -29,9 +30,8 @@ pub struct RestorePoint {
     /// The log index and the replicated time.
     pub index: u64,
     pub time_ms: u64,
-    /// The history that the backup is from, or 0, and its revision.
-    pub history_id: u64,
-    pub revision: u64,
+    /// The new history, whose ID the first leader chooses.
+    pub history: Option<History>,
 }
 
 /// The source of the rows. It writes them to the builder, and returns the resulting revision.

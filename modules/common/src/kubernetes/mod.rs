@@ -127,6 +127,7 @@ impl Object {
         if value.starts_with(ENCRYPTED) {
             return Err(Unreadable::Encrypted);
         }
+        let value = &*instar_kubernetes::decompressed(value).ok_or(Unreadable::Malformed)?;
         let object = if value.starts_with(MAGIC) { protobuf::read(value) } else { json(value) };
         object.ok_or(Unreadable::Malformed)
     }
@@ -157,6 +158,7 @@ pub fn declared_bytes(value: &[u8]) -> Option<usize> {
         let kept = fields.iter().filter(|(name, _)| !except.contains(&name.as_str()));
         kept.map(|(name, value)| name.len() + value.get().len()).sum()
     };
+    let value = &*instar_kubernetes::decompressed(value)?;
     if value.starts_with(MAGIC) {
         return instar_kubernetes::Object::read(value)?.declared_bytes();
     }

@@ -41,6 +41,9 @@ pub async fn run(
     earlier: Option<Vec<u8>>,
     timeline: &Timeline,
 ) -> Result<()> {
+    if disaster == Disaster::ForgottenWrite {
+        return super::forgotten_write::run(actor).await;
+    }
     let ledger = Ledger::new();
     let latest = timeline.states.last().context("the timeline is empty")?;
     let mut steps = DisasterSteps { actor: actor.fork(), ledger: &ledger };
@@ -50,6 +53,7 @@ pub async fn run(
         match disaster {
             Disaster::ForcedCluster => steps.force_next_to_cluster().await?,
             Disaster::LostMajority => steps.lose_majority().await?,
+            Disaster::ForgottenWrite => bail!("this disaster has no second history"),
             Disaster::Reinstall => return steps.reinstall().await.map(|()| Rows::new()),
             Disaster::Restore => {
                 let revision = steps.restore(earlier).await?;

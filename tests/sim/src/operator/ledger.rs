@@ -2,7 +2,7 @@
 //!
 //! The operator says which history each host belongs to. Checks that a read returns every key that
 //! was acknowledged or read in that history, and none from another. A history whose quorum is gone
-//! must serve nothing.
+//! must serve nothing, and one that leaves the first must not reuse its revisions or terms.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -33,6 +33,9 @@ struct History {
     /// The keys that it must have.
     confirmed: Keys,
     has_ended: bool,
+    is_fork: bool,
+    /// The highest revision and term of its acknowledged writes.
+    reached: (i64, u64),
 }
 
 #[derive(Default)]
@@ -73,6 +76,7 @@ impl Ledger {
         let id = self.begin();
         let mut histories = self.histories.borrow_mut();
         histories[id.0].sent = histories[Self::FIRST.0].sent.clone();
+        histories[id.0].is_fork = true;
         id
     }
 
@@ -129,10 +133,21 @@ impl Ledger {
         self.histories.borrow_mut()[before.id.0].sent.insert(key.clone());
         self.hosts[host].borrow_mut().last_key = Some(key.clone());
         let written = within(REQUEST_TIMEOUT, client.put(&key, "")).await;
-        if written.is_ok() && self.is_unchanged(host, &before) {
+        if let Ok(written) = written
+            && self.is_unchanged(host, &before)
+        {
             let name = HOST_NAMES[host];
             ensure!(!before.history.has_ended, "{name} wrote although its history has no quorum");
-            self.histories.borrow_mut()[before.id.0].confirmed.insert(key);
+            let pb::ResponseHeader { revision, raft_term, .. } = written.header.unwrap_or_default();
+            let mut histories = self.histories.borrow_mut();
+            let first = histories[Self::FIRST.0].reached;
+            let history = &mut histories[before.id.0];
+            ensure!(
+                !history.is_fork || revision > first.0 && raft_term > first.1,
+                "{name} wrote revision {revision} in term {raft_term}, and the first history reached {first:?}"
+            );
+            history.reached = (history.reached.0.max(revision), history.reached.1.max(raft_term));
+            history.confirmed.insert(key);
             world().count("work: writes during a disaster", 1);
         }
         Ok(())

@@ -5,6 +5,7 @@
 //! (`losses`), so every other check still applies. Afterwards it may cause a `disaster`.
 
 pub mod disaster;
+mod forgotten_write;
 mod ledger;
 mod losses;
 pub mod mistakes;

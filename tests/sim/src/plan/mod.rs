@@ -230,8 +230,9 @@ impl Plan {
         self.faulty_time = self.faulty_time.max(Duration::from_secs(15));
         self.faults.retain(|fault| *fault != Fault::StateBitFlip);
         self.work.retain(|work| *work != Work::Membership);
-        if operator.disaster.is_some() {
-            // The clients share one token, which only one history accepts.
+        if operator.disaster.is_some() || operator.has_auto_join {
+            // The clients share one token, which only one history accepts. And with authentication, a member
+            // joins by itself only with a peer certificate.
             self.work.retain(|work| *work != Work::Auth);
         }
         self.replicas = one_of(random, &[0, 1, 1]).min(MAX_MEMBERS - self.members);

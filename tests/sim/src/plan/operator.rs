@@ -43,6 +43,8 @@ pub enum Disaster {
     Restore,
     /// All voters are wiped, and found a cluster with their old IDs.
     Reinstall,
+    /// Voters on old copies of their directories elect a leader that lacks an acknowledged write.
+    ForgottenWrite,
 }
 
 #[derive(Debug)]
@@ -64,7 +66,12 @@ impl Operator {
     pub(super) fn new(seed: u64, random: &mut StdRng) -> Self {
         let has_auto_join = random.random_bool(0.6);
         let mut losses = vec![one_of(random, &[Loss::Wipe, Loss::WipeNextToLaggingVoter])];
-        let mut disasters = vec![Disaster::ForcedCluster, Disaster::Restore, Disaster::Reinstall];
+        let mut disasters = vec![
+            Disaster::ForcedCluster,
+            Disaster::Restore,
+            Disaster::Reinstall,
+            Disaster::ForgottenWrite,
+        ];
         let mut mistakes = vec![Mistake::LeftoverForce];
         if random.random() {
             losses.push(Loss::OldCopy);

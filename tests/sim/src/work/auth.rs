@@ -18,7 +18,8 @@ const ROOT: &str = "root";
 const USER: &str = "user";
 const PASSWORD: &str = "password";
 /// A member that has restarted rejects a token that is older than five minutes.
-pub const LOGIN_INTERVAL: Duration = Duration::from_secs(100);
+const LOGIN_INTERVAL: Duration = Duration::from_secs(100);
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Treats the rejection of something that an earlier attempt has done as a success.
 fn done<T>(result: Result<T, Status>) -> Result<(), Status> {
@@ -54,11 +55,17 @@ pub async fn log_in_as_root(actor: &mut Actor) -> Result<()> {
     Ok(())
 }
 
-/// Keeps root's token valid until it is cancelled.
+/// Keeps root's token valid until it is cancelled. A restart of all members ends a token.
 pub async fn stay_logged_in(mut actor: Actor) -> Result<()> {
+    let mut logged_in = world().now();
     loop {
-        sleep(LOGIN_INTERVAL).await;
-        log_in_as_root(&mut actor).await?;
+        sleep(TOKEN_CHECK_INTERVAL).await;
+        let read = within(REQUEST_TIMEOUT, actor.any_client().get_serializable("any")).await;
+        let has_ended = read.is_err_and(|status| status.code() == Code::Unauthenticated);
+        if has_ended || world().now() > logged_in + LOGIN_INTERVAL {
+            log_in_as_root(&mut actor).await?;
+            logged_in = world().now();
+        }
     }
 }
 
@@ -69,9 +76,9 @@ async fn log_in(actor: &mut Actor, user: &str) -> Result<String> {
 
 pub async fn run(mut actor: Actor) -> Result<()> {
     let (mut token, mut round) = (log_in(&mut actor, USER).await?, 0);
-    let mut logged_in = world().now();
+    let (mut logged_in, mut has_ended) = (world().now(), false);
     while actor.continues_after(Duration::from_secs(2)).await {
-        if world().now() > logged_in + LOGIN_INTERVAL {
+        if std::mem::take(&mut has_ended) || world().now() > logged_in + LOGIN_INTERVAL {
             (token, logged_in) = (log_in(&mut actor, USER).await?, world().now());
         }
         // Each round has its own key, because a grant that failed may still arrive.
@@ -84,6 +91,7 @@ pub async fn run(mut actor: Actor) -> Result<()> {
             continue;
         }
         for code in access(&mut actor, &token, &key).await {
+            has_ended |= code == Code::Unauthenticated;
             ensure!(code != Code::PermissionDenied, "access to {key} is denied after its grant");
         }
         let (role, range_end) = (USER.to_owned(), Default::default());

@@ -99,6 +99,6 @@ pub fn write_members(
 fn write_directories(cluster: &InitialCluster, members: &[NewMember<'_>]) -> Result<i64> {
     let extra_buckets = ExtraSelection::Current;
     let restore =
-        Restore { cluster, members, bump: 0, bump_ms: 0, extra_buckets, confirm: &|| Ok(()) };
+        Restore { cluster, members, bump: None, bump_ms: 0, extra_buckets, confirm: &|| Ok(()) };
     Ok(i64::try_from(restore.run(Backup::open(File::open(FILE)?)?)?.revision)?)
 }

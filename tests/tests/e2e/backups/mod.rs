@@ -1,6 +1,9 @@
 //! Backups contain all replicated state.
 
+mod age;
 pub mod fixture;
+mod lost_writes;
+mod skips;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use tests::case::{Case, TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec, Program, instarctl};
-use tests::ctl::{Ctl, text};
+use tests::ctl::{Ctl, EXACT_COPY, restore_arguments, text};
 use tests::{needs_etcd, needs_instar};
 use tonic::Code;
 
@@ -23,6 +26,13 @@ pub const CASES: &[Case] = &tests::cases![
     backups::log_index_and_time_continue_after_restore,
     backups::etcd_preserves_extra_buckets,
     backups::restore_keeps_active_and_previous_machine,
+    skips::restore_reuses_no_revision_index_or_term,
+    skips::forced_cluster_reuses_no_revision,
+    skips::etcd_restores_the_skipped_revision,
+    lost_writes::stopped_member_saves_what_the_cluster_lost,
+    lost_writes::crashed_member_saves_what_the_cluster_lost,
+    lost_writes::member_that_needs_a_snapshot_saves_what_the_cluster_lost,
+    age::cluster_reports_two_days_without_a_backup,
 ];
 
 fn plan(ctx: &TestContext, members: usize, name: &str) -> ClusterSpec {
@@ -61,7 +71,7 @@ async fn original(ctx: &TestContext) -> Result<(Cluster, Populated, PathBuf)> {
 /// Restores and starts a cluster. Also returns the log of the restore.
 async fn restore(plan: ClusterSpec, backup: &Path, flags: &[&str]) -> Result<(Cluster, String)> {
     let mut cluster = plan.prepare()?;
-    let log = Ctl::instarctl()?.restore(&cluster, backup, flags).await?;
+    let log = Ctl::instarctl()?.restore(&cluster, backup, &[&[EXACT_COPY], flags].concat()).await?;
     cluster.start_all().await?;
     Ok((cluster, log))
 }
@@ -174,6 +184,10 @@ async fn stale_buckets_need_a_flag(
     saved: &Contents,
     populated: Populated,
 ) -> Result<()> {
+    let unchosen = plan(ctx, 1, "unchosen").prepare()?;
+    let arguments = restore_arguments(&unchosen.members[0], stale, &[]);
+    Ctl::instarctl()?.fails(&arguments, "the module fenced-queue and").await?;
+    ensure!(!unchosen.members[0].data_directory.join("member").exists());
     for (wanted, has_modules, has_machine, warning) in [
         ("current", false, false, "--extra-buckets=modules or --extra-buckets=all"),
         ("none", false, false, "the extra buckets are left out"),

@@ -64,8 +64,8 @@ pub async fn random_bit_flips_are_never_served(ctx: TestContext) -> Result<Verdi
     damaged.start().await?;
     let (mut keys, mut counts) = (Keys::new(), BTreeMap::<String, u32>::new());
     for round in 0..2 * ctx.scale {
-        // The reserve has no content.
-        for path in damaged.files()? {
+        // The reserve and the time of the last backup have no content.
+        for path in damaged.files()?.into_iter().filter(|it| !it.ends_with("last-backup")) {
             let is_running = round % 2 == 0;
             write(healthy, &mut keys, &mut random).await?;
             check_keys(damaged, &keys).await?;

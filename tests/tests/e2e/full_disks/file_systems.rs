@@ -40,11 +40,48 @@ pub async fn on_xfs(ctx: TestContext) -> Result<Verdict> {
 }
 
 pub async fn on_btrfs(ctx: TestContext) -> Result<Verdict> {
-    match on(ctx.clone(), FileSystem::Btrfs).await? {
-        // Here only the log can use its free segments, and a follower with a backlog needs them.
-        Verdict::Passed => super::leader_does_not_count_the_room_that_a_backlog_takes(ctx).await,
-        skipped => Ok(skipped),
+    needs_instar!(ctx);
+    Condition::SmallVolume(1, FileSystem::Btrfs).enter(&ctx.directory)?;
+    let Some((mut cluster, volumes)) = start(&ctx, &[200]).await? else { return cannot_mount() };
+    let (client, member) = (cluster.client(0), &mut cluster.members[0]);
+    for number in 0..100 {
+        put_batch(&client, number).await?;
     }
+    let hash = client.hash_kv(0).await?.hash;
+    member.terminate().await?;
+    for name in ["member/log.wal", "member/state.redb"] {
+        turn_off_copy_on_write(&member.data_directory.join(name))?;
+    }
+    volumes[0].fill()?;
+    member.start().await?;
+    Ctl::instarctl()?.of(member).doctor_says("Btrfs keeps no checksums").await?;
+    volumes[0].free()?;
+    member.terminate().await?;
+    member.start().await?;
+    ensure!(metric(&member.address, "instar_disk_lacks_checksums").await? == 0.0);
+    ensure!(client.hash_kv(0).await?.hash == hash, "the conversion has changed the keys");
+
+    // On a full volume, the member may refuse or delay writes, but loses none.
+    volumes[0].fill()?;
+    let mut acknowledged = 100;
+    while acknowledged < 1_000 && put_batch(&client, acknowledged).await.is_ok() {
+        acknowledged += 1;
+    }
+    volumes[0].free()?;
+    member.retry_until_ok(async || put_batch(&client, acknowledged).await).await?;
+    member.kill();
+    member.start().await?;
+    let count = client.range(pb::RangeRequest { count_only: true, ..prefix("1/") }).await?.count;
+    ensure!(count as u64 == 50 * (acknowledged + 1), "{count} keys after {acknowledged} batches");
+    Ok(Verdict::Passed)
+}
+
+/// Makes a file what release 0.7.0 would have created.
+fn turn_off_copy_on_write(path: &std::path::Path) -> Result<()> {
+    let content = fs::read(path)?;
+    fs::remove_file(path)?;
+    rustix::fs::ioctl_setflags(fs::File::create(path)?, rustix::fs::IFlags::NOCOW)?;
+    Ok(fs::write(path, content)?)
 }
 
 async fn on(ctx: TestContext, file_system: FileSystem) -> Result<Verdict> {
@@ -57,7 +94,7 @@ async fn on(ctx: TestContext, file_system: FileSystem) -> Result<Verdict> {
     ensure!(matches!(loses_no_space(&ctx).await?, Verdict::Passed));
     ensure!(matches!(keeps_freed_space(&ctx).await?, Verdict::Passed));
     ensure!(matches!(recovers_beside_a_filler(&ctx).await?, Verdict::Passed));
-    ensure!(matches!(defragments_into_free_pages(&ctx, file_system).await?, Verdict::Passed));
+    ensure!(matches!(defragments_into_free_pages(&ctx).await?, Verdict::Passed));
     random::run(&ctx, None, [1, 3][(ctx.seed % 2) as usize]).await
 }
 
@@ -147,7 +184,7 @@ pub async fn automatic_defragmentation_frees_only_space_that_no_program_takes(
     Ok(Verdict::Passed)
 }
 
-/// The log and the state compete for the volume in each round. On Btrfs, a hole in either loses space.
+/// The log and the state compete for the volume in each round.
 async fn loses_no_space(ctx: &TestContext) -> Result<Verdict> {
     const ROUNDS: usize = 4;
     const MIB: u64 = 80;
@@ -184,10 +221,7 @@ async fn loses_no_space(ctx: &TestContext) -> Result<Verdict> {
 }
 
 /// The copy needs a new file, as a snapshot does, and the only space for it is in the state's free pages.
-async fn defragments_into_free_pages(
-    ctx: &TestContext,
-    file_system: FileSystem,
-) -> Result<Verdict> {
+async fn defragments_into_free_pages(ctx: &TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     let Some((cluster, volumes)) = start(ctx, &[64]).await? else { return cannot_mount() };
     let (member, client) = (&cluster.members[0], cluster.client(0));
@@ -199,16 +233,7 @@ async fn defragments_into_free_pages(
     delete_and_compact(&client, "0/").await?;
     eventually("the member defragments", async || {
         volumes[0].fill()?;
-        match client.maintenance.clone().defragment(pb::DefragmentRequest {}).await {
-            // There the member keeps its free pages instead.
-            Err(status)
-                if file_system == FileSystem::Btrfs
-                    && status.message().contains("No space left") =>
-            {
-                Ok(())
-            }
-            done => Ok(done.map(drop)?),
-        }
+        Ok(client.maintenance.clone().defragment(pb::DefragmentRequest {}).await.map(drop)?)
     })
     .await?;
     for number in 0..30 {

@@ -2,7 +2,10 @@
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
+use tests::cluster::ClusterSpec;
+use tests::ctl::Ctl;
 use tests::wait::until;
 
 use super::Users;
@@ -117,4 +120,24 @@ pub async fn large_document_fits_the_default_budget(
         }
     }
     Ok(())
+}
+
+pub async fn quota_counts_what_it_missed_while_disabled(ctx: TestContext) -> Result<Verdict> {
+    tests::needs_instar!(ctx);
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    std::fs::write(ctx.directory.join("quotas.yaml"), "quotas: [{prefix: /q/, max_keys: 2}]")?;
+    let ctl = Ctl::instarctl()?.of(&cluster.members[0]).in_directory(&ctx.directory);
+    ctl.succeeds("module install quota --config quotas.yaml --grant /q/").await?;
+    let client = cluster.client(0);
+    let has_keys = async |keys: u64| {
+        let report = ctl.json("module query quota usage {}").await?;
+        Ok(report["counted"] == true && report["usage"][0]["keys"] == keys)
+    };
+    client.put("/q/a", "").await?;
+    until("the first key is counted", async || has_keys(1).await).await?;
+    ctl.succeeds("module disable quota").await?;
+    client.put("/q/b", "").await?;
+    ctl.succeeds("module activate quota").await?;
+    until("the missed key is counted", async || has_keys(2).await).await?;
+    Ok(Verdict::Passed)
 }

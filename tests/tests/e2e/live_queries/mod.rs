@@ -120,6 +120,7 @@ async fn only_changes_of_the_read_set_run_the_query(ctx: TestContext) -> Result<
     client.put("/rpc/probe/run", &last_row.to_string()).await?;
     watchers[2].gets(r#"[["new"]]"#).await?;
 
+    let began = std::time::Instant::now();
     let (before, index) = (evaluations(&cluster).await?, client.status().await?.raft_index);
     for round in 0..10 {
         for unread in ["/p/a0", "/p/list/e", "/p/", "/other"] {
@@ -129,11 +130,11 @@ async fn only_changes_of_the_read_set_run_the_query(ctx: TestContext) -> Result<
         watchers[0].is_current(&client).await?;
     }
     all_are_current().await?;
-    // A query that is quiet for a second runs once more, to see whether it depends on the time.
+    // Each of the four queries also runs about once a second, because it may depend on the time.
     let runs = evaluations(&cluster).await? - before;
-    ensure!((10.0..=26.0).contains(&runs), "{runs} evaluations for 10 changes");
-    let entries = client.status().await?.raft_index - index;
-    ensure!(entries < 60, "{entries} entries for 50 puts");
+    let for_changes = runs - 5.0 * began.elapsed().as_secs_f64();
+    ensure!(runs >= 10.0 && for_changes <= 26.0, "{runs} evaluations for 10 changes");
+    ensure!(client.status().await?.raft_index < index + 60, "too many entries for 50 puts");
     ensure!(watchers[0].stream.log(|log| log.events(7)) == 0, "a prefix sees results");
     let top = ctl.succeeds("top --once --by method").await?;
     ensure!(top.contains("Watch/LiveQuery"), "{top}");

@@ -157,7 +157,7 @@ async fn in_cluster(cluster: &Cluster, ctl: &Ctl, mode: &str) -> Result<Vec<Step
     client.put_concurrently("keys/", 20, REPLAYED_ENTRIES as usize / 20).await?;
     let Some(digest) = prepare(cluster, mode).await? else { return Ok(vec![DryRun]) };
     client.activate_machine(&digest, None).await?;
-    let rebuilds = || cluster.members[0].log().matches("a repair has rebuilt").count();
+    let rebuilds = || cluster.members[0].log().matches("rebuilt the derived tables").count();
     let rebuilds_before = rebuilds();
     client.txn_of(vec![put_op("provoke/1", mode), put_op("provoke/2", mode)]).await?;
     if mode == "late-compact" {

@@ -30,7 +30,7 @@ pub async fn upgrade_with_instarctl(ctx: TestContext) -> Result<Verdict> {
     let value = machine.json(&["list", "-w", "json"]).await?;
     let old = value["active"].as_str().context("no machine is active")?;
     let output = machine.succeeds(&["list"]).await?;
-    ensure!(output == format!("kv 1.0.7  {old}  active on 3 of 3\nprevious: none\n"), "{output}");
+    ensure!(output == format!("kv 1.0.8  {old}  active on 3 of 3\nprevious: none\n"), "{output}");
     check_errors(&machine, &ctx.directory).await?;
 
     let stop = Arc::new(AtomicBool::new(false));
@@ -59,7 +59,7 @@ pub async fn upgrade_with_instarctl(ctx: TestContext) -> Result<Verdict> {
     let leader = cluster.leader().await?;
     cluster.members[if leader == 0 { 2 } else { 0 }].kill();
     let output = machine.succeeds(&["list"]).await?;
-    let status = format!("kv 1.1.7  {new}  active on 2 of 3\n");
+    let status = format!("kv 1.1.8  {new}  active on 2 of 3\n");
     ensure!(output.starts_with(&status) && output.contains(": it does not answer\n"), "{output}");
     Ok(Verdict::Passed)
 }
@@ -88,7 +88,7 @@ async fn check_errors(machine: &Ctl, directory: &Path) -> Result<()> {
 /// Uploads the next state machine, prepares it and does a shadow run. Returns its digest in the
 /// form that the commands accept.
 async fn put_and_prepare(machine: &Ctl, directory: &Path, old: &str) -> Result<String> {
-    let file = directory.join("kv-1.1.7.wasm");
+    let file = directory.join("kv-1.1.8.wasm");
     fs::write(&file, machines::KV_1_1)?;
     let file = file.to_str().context("non-UTF-8 path")?;
     // The built-in state machine is active, so the output must not suggest `prepare`, which would
@@ -108,7 +108,7 @@ async fn put_and_prepare(machine: &Ctl, directory: &Path, old: &str) -> Result<S
     let is_ready = components.any(|it| it["digest"] == new && it["state"] == "ready");
     ensure!(is_ready, "{value}");
     let output = machine.succeeds(&["prepare", new]).await?;
-    ensure!(output.contains(&format!("kv 1.1.7  {new}  ready on 3 of 3\n")), "{output}");
+    ensure!(output.contains(&format!("kv 1.1.8  {new}  ready on 3 of 3\n")), "{output}");
     let next = format!("\nNext: instarctl machine activate {new} --expect {old}\n");
     ensure!(output.ends_with(&next), "{output}");
     let output = machine.succeeds(&["prepare", new, "--shadow", "500ms"]).await?;
@@ -123,15 +123,15 @@ async fn activate_and_roll_back(machine: &Ctl, old: &str, new: &str) -> Result<D
     let mut fastest = Duration::MAX;
     for _ in 0..ROLLBACKS {
         let output = machine.succeeds(&["activate", new]).await?;
-        ensure!(output.contains(&format!("kv 1.1.7  {new}  active on 3 of 3\n")), "{output}");
+        ensure!(output.contains(&format!("kv 1.1.8  {new}  active on 3 of 3\n")), "{output}");
         let next = format!("Next: instarctl machine finalise --expect {new}  # ");
         ensure!(output.contains(&format!("previous: {old}\nschema: 1\n{next}")), "{output}");
         let started = Instant::now();
         let output = machine.succeeds(&["rollback"]).await?;
         fastest = fastest.min(started.elapsed());
-        ensure!(output.contains(&format!("kv 1.0.7  {old}  active on 3 of 3\n")), "{output}");
+        ensure!(output.contains(&format!("kv 1.0.8  {old}  active on 3 of 3\n")), "{output}");
         let end =
-            format!("previous: none\nschema: 1\nRolled back: kv 1.0.7 ({old}) is active now.\n");
+            format!("previous: none\nschema: 1\nRolled back: kv 1.0.8 ({old}) is active now.\n");
         ensure!(output.ends_with(&end), "{output}");
     }
     let value = machine.json(&["activate", new, "--expect", old, "-w", "json"]).await?;

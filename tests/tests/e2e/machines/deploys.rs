@@ -54,7 +54,7 @@ pub async fn deploy_plans_asks_and_can_be_repeated(ctx: TestContext) -> Result<V
         &declined.stdout,
         &[
             "ok     data-migration      2 steps",
-            "Plan: replace kv 1.0.7 with kv 1.1.7",
+            "Plan: replace kv 1.0.8 with kv 1.1.8",
             "dry run covered the whole state; 99",
             "differences: none; the archive, only since ",
             ": 1213 entries and 0 reads compared",
@@ -64,7 +64,7 @@ pub async fn deploy_plans_asks_and_can_be_repeated(ctx: TestContext) -> Result<V
             "ok     archive-migration ",
             "recent requests ran during the migration",
             "\n  trial: ",
-            "rollback: to kv 1.0.7 until `machine finalise`, and never after it",
+            "rollback: to kv 1.0.8 until `machine finalise`, and never after it",
         ],
     )?;
     ensure!(!client.machines().await?.on_probation);
@@ -74,9 +74,9 @@ pub async fn deploy_plans_asks_and_can_be_repeated(ctx: TestContext) -> Result<V
         &ctl.succeeds(deploy).await?,
         &["differences: not checked", "Next: instarctl machine finalise"],
     )?;
-    ctl.doctor_says("state machine kv 1.1.7 is on probation").await?;
+    ctl.doctor_says("state machine kv 1.1.8 is on probation").await?;
     ensure!(has_metric(&cluster, "instar_machine_on_probation 1").await?);
-    contains(&ctl.succeeds(deploy).await?, &["kv 1.1.7 is active already"])?;
+    contains(&ctl.succeeds(deploy).await?, &["kv 1.1.8 is active already"])?;
     let back = ctl.succeeds("machine deploy --built-in --shadow=0 --yes").await?;
     contains(&back, &["rollback: this deploy is itself a rollback", "previous: none"])?;
     for _ in 0..2 {
@@ -173,7 +173,7 @@ pub async fn invalid_row_is_reported_and_repaired(ctx: TestContext) -> Result<Ve
     let mut client = cluster.client(0);
     client.put("provoke", "value").await?;
     let revision = client.put("later", "").await?.header.unwrap_or_default().revision;
-    let deployed = ctl.succeeds("machine deploy --built-in --shadow=0 --yes").await?;
+    let deployed = ctl.succeeds("machine deploy --built-in --drop-rules --shadow=0 --yes").await?;
     contains(&deployed, &["dry run incomplete: the finalised state machine fails `rebuild`"])?;
     ctl.fails("machine repair --yes", "roll it back or finalise it first").await?;
     ctl.succeeds("machine finalise").await?;
@@ -210,7 +210,7 @@ pub async fn failing_compaction_is_reported_until_a_fix_is_deployed(
     until("the failure is counted", is_counted).await?;
     ctl.doctor_says("fails on a maintenance step: compaction_step").await?;
 
-    ctl.succeeds("machine deploy --built-in --shadow=0 --yes --finalise").await?;
+    ctl.succeeds("machine deploy --built-in --drop-rules --shadow=0 --yes --finalise").await?;
     let revision = client.put("key", "").await?.header.unwrap_or_default().revision;
     client.kv.compact(CompactionRequest { revision, physical: true }).await?;
     ensure!(client.machines().await?.maintenance_failure.is_empty());

@@ -2,11 +2,13 @@
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
+use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
 use tests::cluster::{Cluster, ClusterSpec, Program};
 use tests::ctl::Ctl;
 use tests::wait::until;
+use tests::watching::{WatchStream, WatchUpdate};
 use tests::{needs_etcd, needs_instar};
 
 use super::process::Migration;
@@ -87,13 +89,62 @@ pub async fn promotion_is_final_and_not_inherited(ctx: TestContext) -> Result<Ve
     Migration::start(&pair.migrate()?)?.must_fail(PROMOTED, "is promoted").await?;
     ensure!(revision_and_hash(&pair.new.client(0)).await? == before, "the copy has changed");
 
-    // The snapshot of a promoted cluster has its record.
+    // The snapshot of a promoted cluster has its records. etcd cannot skip revisions, and so keeps two.
     let inherited = pair.new.client(0).leases().await?;
     let next = Pair::copy(&ctx, pair.new, Program::Instar).await?;
     next.follow(&[]).await?.finish().await?;
     let own = next.new.client(0).leases().await?;
-    ensure!(inherited.len() == 1 && own.len() == 1 && own != inherited, "{own:x?}, {inherited:x?}");
+    ensure!(
+        inherited.len() == 2 && own.len() == 1 && !inherited.contains(&own[0]),
+        "{own:x?}, {inherited:x?}"
+    );
     Migration::start(&next.migrate()?)?.must_fail(PROMOTED, "is promoted").await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn only_an_incomplete_standby_skips_revisions(ctx: TestContext) -> Result<Verdict> {
+    needs_etcd!();
+    needs_instar!(ctx);
+    let mut old = ClusterSpec::new(Program::Instar, 1, &ctx.directory.join("old")).start().await?;
+    for (program, is_complete) in
+        [(Program::Instar, true), (Program::Instar, false), (Program::Etcd, false)]
+    {
+        let directory = ctx.directory.join(format!("{program:?}-{is_complete}"));
+        std::fs::create_dir(&directory)?;
+        let pair = Pair::copy(&TestContext { directory, ..ctx.clone() }, old, program).await?;
+        let (client, new) = (pair.old.client(0), pair.new.client(0));
+        let mut last = 0;
+        for _ in 0..3 {
+            last = client.put("key", "").await?.header.unwrap_or_default().revision;
+        }
+        if is_complete {
+            pair.migrate()?.succeeds("--until-level").await?;
+        }
+        // A client that has moved early.
+        let early = pb::WatchCreateRequest {
+            key: "key".into(),
+            start_revision: last + 1,
+            ..Default::default()
+        };
+        let early = WatchStream::open(&new, early).await?;
+        let mut revisions = Vec::new();
+        for _ in 0..2 {
+            let output = Ctl::instarctl()?.run(&["promote", &pair.new.members[0].address]).await?;
+            let has_restore = output.stderr.contains("--bump-revision");
+            ensure!(output.succeeded() && has_restore == (program == Program::Etcd), "{output:?}");
+            revisions.push(revision_and_hash(&new).await?.0);
+        }
+        ensure!(revisions[0] == revisions[1], "a second `promote` has skipped again");
+        ensure!(
+            (revisions[0] > last) == (program == Program::Instar && !is_complete),
+            "{revisions:?}"
+        );
+        if revisions[0] > last {
+            let is_compacted = |it: &WatchUpdate| matches!(it, WatchUpdate::Compacted { .. });
+            early.wait("the end", |log| log.updates.values().flatten().any(is_compacted)).await?;
+        }
+        old = pair.old;
+    }
     Ok(Verdict::Passed)
 }
 

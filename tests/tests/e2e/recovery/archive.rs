@@ -114,7 +114,7 @@ async fn restored_cluster_keeps_its_ancestor(
     archive.ctl.restore(&cluster, &archive.exported(), &[]).await?;
     cluster.start_all().await?;
     let client = cluster.client(0);
-    ensure!(revision(client.put("other", "").await?.header) == exported + 1);
+    ensure!(revision(client.put("other", "").await?.header) > exported + 1);
     let newest = archive.put(&client, "newest", "").await?;
     let asked =
         archive.export(&[]).await.err().context("a history was chosen without --cluster")?;
@@ -204,11 +204,11 @@ pub async fn forced_new_cluster_starts_another_history(ctx: TestContext) -> Resu
     member.start().await?;
     member.wait_logged("archived a base snapshot").await?;
     let client = member.client();
-    client.put("kept", "").await?;
+    let kept = revision(client.put("kept", "").await?.header);
     archive.put(&client, "later", "").await?;
     archive.ctl.succeeds(&archive.words("verify", &[])).await?;
-    let both = format!("--to-rev={}", common + 1);
-    archive.ctl.fails(&archive.words("export", &["export.db", &both]), "--cluster").await?;
-    archive.check_export(&client, common + 1, &[&both, &archive.choose(1).await?]).await?;
+    archive.ctl.fails(&archive.words("export", &["export.db"]), "--cluster").await?;
+    ensure!(kept > common + 1, "the new history has reused revision {kept}");
+    archive.check_export(&client, kept, &[&format!("--to-rev={kept}")]).await?;
     Ok(Verdict::Passed)
 }

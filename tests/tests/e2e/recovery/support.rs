@@ -106,7 +106,7 @@ impl Archive {
     pub async fn restore(&self, name: &str) -> Result<Cluster> {
         let mut cluster =
             ClusterSpec::new(Program::Instar, 1, &self.directory.join(name)).prepare()?;
-        self.ctl.restore(&cluster, &self.exported(), &[]).await?;
+        self.ctl.restore_exactly(&cluster, &self.exported()).await?;
         cluster.start_all().await.map(|()| cluster)
     }
 

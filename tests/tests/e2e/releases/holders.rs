@@ -120,7 +120,7 @@ async fn must_open(ctx: &TestContext, release: &Release) -> Result<()> {
     must_replay(member, &expected).await?;
     let directory = files(member).to_owned();
     let restored = held(ctx, 1, &format!("{}-restored", release.name()))?;
-    Ctl::instarctl()?.restore(&restored, &directory.join(BACKUP), &[]).await?;
+    Ctl::instarctl()?.restore_exactly(&restored, &directory.join(BACKUP)).await?;
 
     for mut cluster in [original, restored] {
         cluster.start_all().await?;

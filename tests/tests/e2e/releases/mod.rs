@@ -171,7 +171,7 @@ async fn backups_restore(ctx: TestContext) -> Result<Verdict> {
 
 async fn restore(ctx: &TestContext, release: &Release) -> Result<()> {
     let (mut cluster, expected) = (prepare(ctx, release).await?, release.expected(EXPECTED)?);
-    Ctl::instarctl()?.restore(&cluster, &files(&cluster.members[0]).join(BACKUP), &[]).await?;
+    Ctl::instarctl()?.restore_exactly(&cluster, &files(&cluster.members[0]).join(BACKUP)).await?;
     cluster.start_all().await?;
     fixture::log_in(&mut cluster).await?;
     let member = &cluster.members[0];

@@ -43,7 +43,7 @@ async fn restore_outdated(ctx: &TestContext, cluster: &mut Cluster) -> Result<Va
     let (ctl, backup) = (Ctl::instarctl()?, directory.join(BACKUP));
     let archive = format!("file://{}", text(&directory.join("plain")));
     ctl.succeeds(&["archive", "export", &archive, &text(&backup)]).await?;
-    ctl.restore(cluster, &backup, &[]).await?;
+    ctl.restore_exactly(cluster, &backup).await?;
     for member in &mut cluster.members {
         make_public(member);
     }
@@ -160,7 +160,7 @@ pub async fn upgrade_replaces_standard_modules_and_nothing_of_the_users(
     needs_program!("xz");
     let mut cluster = held(&ctx, 1, "cluster")?;
     Release::previous()?.unpack(HOLDERS_ARCHIVE, &ctx.directory).await?;
-    Ctl::instarctl()?.restore(&cluster, &ctx.directory.join(BACKUP), &[]).await?;
+    Ctl::instarctl()?.restore_exactly(&cluster, &ctx.directory.join(BACKUP)).await?;
     cluster.start_all().await?;
     fixture::log_in(&mut cluster).await?;
     let ctl =

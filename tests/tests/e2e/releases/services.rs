@@ -194,7 +194,7 @@ async fn must_restore(
     let backup = format!("{archive}.db");
     ctl.succeeds(&["archive", "verify", &url, "--identity", KEY]).await?;
     ctl.succeeds(&["archive", "export", &url, &backup, "--identity", KEY]).await?;
-    ctl.restore(&cluster, &directory.join(backup), &[]).await?;
+    ctl.restore_exactly(&cluster, &directory.join(backup)).await?;
     cluster.start_all().await?;
     ensure!(contents::keys(&cluster.client(0)).await? == expected[archive]);
     ensure!(add_once(&cluster.client(0), 3).await? == 4, "a request ID was forgotten");

@@ -169,7 +169,7 @@ async fn must_open(ctx: &TestContext, release: &Release) -> Result<()> {
     ensure!(has_hidden_rows(member).await?, "the recorded state has no hidden rows");
     must_replay(member, &expected).await?;
     let restored = held(ctx, 1, &format!("{}-restored", release.name()))?;
-    Ctl::instarctl()?.restore(&restored, &files(member).join(BACKUP), &[]).await?;
+    Ctl::instarctl()?.restore_exactly(&restored, &files(member).join(BACKUP)).await?;
 
     for mut cluster in [original, restored] {
         start(&mut cluster).await?;

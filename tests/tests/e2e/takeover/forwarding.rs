@@ -1,6 +1,7 @@
 //! A replaced member while etcd still has a quorum.
 
 use anyhow::{Context, Result, ensure};
+use proto::etcdserverpb as pb;
 use rcgen::ExtendedKeyUsagePurpose;
 use tests::case::{TestContext, Verdict};
 use tests::client::within;
@@ -18,7 +19,9 @@ use super::{
     Files, REFUSAL_TIMEOUT, TOOK_OVER, doctor_prints, etcd, is_forwarded, put, replace,
     replace_and_forward, replace_the_rest, server, without, without_etcd,
 };
-use crate::raw::{check_health_with_two_addresses, http, http_with};
+use crate::raw::{
+    check_health_with_two_addresses, framed, grpc_request, h2_connect, http, http_with,
+};
 use crate::restore::AS_ROOT;
 use tests::certificates::{Authority, Identity};
 
@@ -225,4 +228,39 @@ async fn gateway_status(member: &Member, all: &Certificates, own: &Identity) -> 
     let curl =
         curl.flags(&["--cacert", &all.authority.file, "--cert", &own.cert, "--key", &own.key]);
     curl.succeeds(&format!("https://{}/v3/kv/range", member.address)).await
+}
+
+/// etcd's Go client renews all its leases at once, each in a frame of its own.
+pub async fn forwarder_takes_the_bursts_that_the_server_takes(ctx: TestContext) -> Result<Verdict> {
+    const RENEWALS: usize = 8_000;
+    const CANCELLED: usize = 100;
+    tests::needs_etcd!();
+    let mut cluster = etcd(Release::V3_7, 3, &ctx.directory)?.start().await?;
+    populate(&cluster.client(0)).await?;
+    replace_and_forward(&mut cluster.members[0]).await?;
+    let address = &cluster.members[0].address;
+    let mut connection = h2_connect(address).await?;
+    let mut keep_alive = || {
+        let request = grpc_request(address, "/etcdserverpb.Lease/LeaseKeepAlive")?;
+        anyhow::Ok(connection.send_request(request, false)?)
+    };
+    let cancelled: Vec<_> = (0..CANCELLED).map(|_| keep_alive()).collect::<Result<_>>()?;
+    tokio::task::yield_now().await;
+    drop(cancelled);
+    let (response, mut requests) = keep_alive()?;
+    let renewal = framed(&prost::Message::encode_to_vec(&pb::LeaseKeepAliveRequest { id: LEASE }));
+    for number in 1..=RENEWALS {
+        requests.send_data(renewal.clone(), number == RENEWALS)?;
+    }
+    let (mut body, mut bytes) = (response.await?.into_body(), 0);
+    while let Some(data) = body.data().await.transpose()? {
+        body.flow_control().release_capacity(data.len())?;
+        bytes += data.len();
+    }
+    let trailers = body.trailers().await?.context("no trailers")?;
+    ensure!(
+        bytes > 5 * RENEWALS && trailers.contains_key("grpc-status"),
+        "{bytes} bytes, {trailers:?}"
+    );
+    Ok(Verdict::Passed)
 }

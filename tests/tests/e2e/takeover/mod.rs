@@ -104,6 +104,7 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::etcd_3_4_is_refused_until_it_is_upgraded: slow,
     takeover::backups_move_from_etcd_3_4_and_back: slow,
     takeover::member_forwards_until_the_majority,
+    forwarding::forwarder_takes_the_bursts_that_the_server_takes,
     takeover::streams_leave_a_frozen_etcd_member: early,
     takeover::member_forwards_to_etcd_3_6: slow,
     takeover::member_forwards_with_its_client_certificate,

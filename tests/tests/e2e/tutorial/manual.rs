@@ -47,7 +47,7 @@ const MIGRATION_PAGES: [(&str, &str); 3] =
     [page!("docs/from-etcd.md"), page!("docs/takeover.md"), page!("docs/migration.md")];
 /// What the README's skipped build commands would produce.
 const BUILT_FILES: [(&str, &[u8]); 2] = [
-    ("target/machines/kv-1.1.7.wasm", machines::KV_1_1),
+    ("target/machines/kv-1.1.8.wasm", machines::KV_1_1),
     ("examples/prefix-quota/prefix-quota.wasm", modules::PREFIX_QUOTA),
 ];
 /// Name, client port and peer port of each member that the `cluster` directive starts.

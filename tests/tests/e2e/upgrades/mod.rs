@@ -261,7 +261,7 @@ async fn backups_restore_across_versions(ctx: TestContext) -> Result<Verdict> {
             Current => held(&ctx, 1, &name)?,
             Released => Released.prepare(&plan(&ctx, 1, &name))?,
         };
-        Ctl::new(ctl.instarctl()?).restore(&cluster, backup, &[]).await?;
+        Ctl::new(ctl.instarctl()?).restore_exactly(&cluster, backup).await?;
         cluster.start_all().await.with_context(|| name.clone())?;
         fixture::log_in(&mut cluster).await?;
         let keys = Content::of(&cluster.client(0), fixture::PAST).await?;

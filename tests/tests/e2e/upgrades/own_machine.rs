@@ -95,7 +95,7 @@ async fn upgrade(
     }
     ctl.succeeds("machine update").await?;
     eventually("the upgrade is finalised", async || ctl.succeeds("upgrade finalise").await).await?;
-    ctl.fails("machine deploy --built-in --yes", "drops all its rules").await?;
+    ctl.fails("machine deploy --built-in --yes", "add --drop-rules").await?;
     if is_outdated {
         let deployed = ctl.succeeds("machine deploy --yes").await?;
         ensure!(deployed.contains("differences: none"), "{deployed}");

@@ -1,7 +1,6 @@
 //! The requests for state machines and modules.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use instar_apply::{Evaluation, LiveQuery, Mount, Via, Wait, Waiters};
 use instar_node::scheduler::Slot;
@@ -57,11 +56,10 @@ impl ProcedureBackend for NodeBackend {
     async fn evaluate(
         &self,
         query: Arc<LiveQuery>,
-        ahead: Duration,
         slot: Slot,
     ) -> Result<Evaluation, RequestError> {
         self.check_service()?;
-        procedure::evaluate(&self.shared, &self.module_pool, slot, query, ahead).await
+        procedure::evaluate(&self.shared, &self.module_pool, slot, query).await
     }
 
     async fn would_wait(

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use instar_apply::command::RESOURCE_EXHAUSTED;
 use instar_apply::{MachineDigest, TokenKey};
-use instar_config::Environment;
 use instar_metrics::metrics;
 use instar_node::kv_requests;
 use instar_node::scheduler::{Client, Interrupted, Slot, Work, hold_until_sent};
@@ -150,10 +149,7 @@ impl AuthBackend for NodeBackend {
     }
 
     async fn sign_out(&self, command: log_pb::SignOut) -> Result<(), RequestError> {
-        let slots = instar_apply::slots(&*self.shared.views.latest());
-        let slots = slots.map_err(|error| self.shared.storage_error(&error))?;
-        // A member of the previous release would reject the command, and diverge.
-        if Environment::parse(&slots.environment) != Some(Environment::NEWEST) {
+        if !self.shared.is_upgrade_finalised()? {
             let message = "a token cannot be ended until the upgrade is finalised: run `instarctl \
                            upgrade finalise`, or change the user's password";
             return Err(support::reject(support::FAILED_PRECONDITION, message));

@@ -1,12 +1,13 @@
 //! The state of this member.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use instar_metrics::{DiskGauges, MachineGauge, MachineStatus, metrics};
 use instar_node::kv_requests;
 use instar_raft::OutOfService;
 use instar_raft::status::{ServiceStatus, Serving, WriteRoom};
-use instar_storage::disk_usage;
+use instar_storage::{disk_usage, lacks_checksums};
 use proto::instar::v1::{ModuleUsage, ServingState};
 use proto::{Alarm, AlarmKind};
 
@@ -88,6 +89,12 @@ impl MemberBackend for NodeBackend {
 }
 
 impl StatusBackend for NodeBackend {
+    fn backup_age(&self) -> Duration {
+        let archive = self.shared.archive.as_ref().map(|progress| progress.status());
+        let lag = archive.filter(|it| it.revision > 0).map(|it| Duration::from_millis(it.lag_ms));
+        self.shared.last_backup.age().min(lag.unwrap_or(Duration::MAX))
+    }
+
     fn status(&self) -> NodeStatus {
         let view = self.shared.views.latest();
         let Serving { state, reason, .. } = self.service_status().serving();
@@ -124,12 +131,17 @@ impl MetricsBackend for NodeBackend {
             tracing::warn!(%error, "cannot measure the files of the data directory");
             Vec::new()
         });
+        let lacks_checksums = lacks_checksums(&self.shared.files).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the attributes of the log and the state");
+            false
+        });
         DiskGauges {
             free_bytes: figures.map(|it| it.free_bytes),
             reserve_bytes: figures.map_or(0, |it| it.reserve_bytes),
             room_bytes: figures.map_or(0, |it| it.room_bytes),
             refuses_writes: self.write_room().is_full(),
             lacks_reserve: !budget.holds_reserve(),
+            lacks_checksums,
             used_bytes,
         }
     }

@@ -225,23 +225,12 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
     /// Returns when something that the query has read changes, or when the time may have changed its
     /// result.
     async fn outdated(&self, last: &Evaluation, subscription: &Subscription<'_>) {
-        let is_quiet =
-            timeout(limits::LIVE_QUERY_CLOCK_INTERVAL, subscription.changed()).await.is_err();
-        if is_quiet && !last.has_read_clock && !Box::pin(self.depends_on_time(last)).await {
+        if last.may_depend_on_time {
             // Both outcomes lead to another evaluation.
-            let _ = timeout(limits::LIVE_QUERY_IDLE_INTERVAL, subscription.changed()).await;
+            let _ = timeout(limits::LIVE_QUERY_CLOCK_INTERVAL, subscription.changed()).await;
+        } else {
+            subscription.changed().await;
         }
-    }
-
-    /// The replicated time is an argument of every query, so only a run at another time shows whether
-    /// a query uses it. That run's result goes to no client.
-    async fn depends_on_time(&self, last: &Evaluation) -> bool {
-        let _turn = self.context.evaluations.acquire().await;
-        let later = self.attempt(limits::LIVE_QUERY_TIME_AHEAD).await;
-        let is_same = |later: &Evaluation| {
-            later.result.fingerprint == last.result.fingerprint && later.reads == last.reads
-        };
-        !matches!(later, Ok(Some(later)) if is_same(&later))
     }
 
     /// Fails if this watcher would be the query's evaluator, and has no room for the query's size.
@@ -290,7 +279,7 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
                 Ok(()) => {
                     let _turn = self.context.evaluations.acquire().await;
                     let subscription = reads.map(|it| backend.waiters().subscribe_to(it.clone()));
-                    if let Some(evaluation) = self.attempt(Duration::ZERO).await? {
+                    if let Some(evaluation) = self.attempt().await? {
                         self.shared().offer(&evaluation.result);
                         return Ok((evaluation, subscription));
                     }
@@ -302,7 +291,7 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
     }
 
     /// Returns `None` if a later attempt may succeed.
-    async fn attempt(&self, ahead: Duration) -> Result<Option<Evaluation>, Status> {
+    async fn attempt(&self) -> Result<Option<Evaluation>, Status> {
         let (service, query) = (self.context.service, &self.shared().query);
         let account = Account::default();
         account.notes().user = self.principal.name();
@@ -316,7 +305,7 @@ impl<'a, C: ProcedureBackend> LiveWatcher<'a, C> {
                     return Ok(None);
                 }
             };
-        let evaluation = pin!(service.backend.evaluate(query.clone(), ahead, slot));
+        let evaluation = pin!(service.backend.evaluate(query.clone(), slot));
         let evaluation = account.time(Stage::Read, evaluation).await;
         metrics().watches.live_query_evaluations.inc();
         accounting::record_evaluation(service, caller, &query.name());

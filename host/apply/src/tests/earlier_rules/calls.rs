@@ -96,6 +96,15 @@ pub fn guards_former_mounts(log: &mut Log, _: &Guests) {
     log.put("/rpc/a", "");
 }
 
+/// The put stores a key under the former mount, ten minutes later.
+pub fn keeps_former_mounts(log: &mut Log, _: &Guests) {
+    add_module(log, SMALL, &small_module_2(1));
+    mount(log, SMALL, "/rpc/");
+    mount(log, SMALL, "");
+    log.time_ms = Some(600_000);
+    log.put("/rpc/a", "");
+}
+
 /// The transaction runs `a`, although the module names `b` in its place.
 pub fn has_transaction_procedures(log: &mut Log, _: &Guests) {
     add_module(log, SMALL, &small_module_2(1));

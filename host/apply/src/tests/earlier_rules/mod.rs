@@ -1,7 +1,7 @@
 //! One log for each rule that has an earlier value, in the last released environment with that value.
 //! Its state digest changes if the rule gets its newest value there.
 //!
-//! `tests/releases/rules.txt` has the digests, as 0.7.0 computed them. With `INSTAR_RECORD_RULES` set,
+//! `tests/releases/rules.txt` has the digests, each from a commit that did not change that environment. With `INSTAR_RECORD_RULES` set,
 //! the test adds the missing lines. Never record a line again, or change a log or a guest, to make the
 //! test pass.
 //!
@@ -11,7 +11,8 @@
 //! - in `modules.txt`: `has_failure_policies`, `reaction_pages`, `admits_revocations` and
 //!   `records_missed_reactions`.
 //!
-//! `state_format` changes no digest.
+//! `state_format` changes no digest, and `offsets_index` and `reports_enabling` none of a log that
+//! 0.7.0 and its modules can write.
 
 mod calls;
 mod guests;
@@ -73,6 +74,7 @@ const SCENARIOS: &[Scenario] = &[
     scenario!(calls::guards_leases, V11, KvWithTenants),
     scenario!(calls::records_versions, V11, KvWithTenants),
     scenario!(hooks::allows_repeated_writes, V11, KvWithTenants),
+    scenario!(calls::keeps_former_mounts, V12, KvWithTenants),
 ];
 
 impl Scenario {

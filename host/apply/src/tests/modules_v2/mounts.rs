@@ -9,6 +9,7 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{self as pb, AlarmType, InternalRaftRequest};
+use proto::instar::log::host_command::Kind;
 use proto::instar::v1::ModuleSettings;
 use serde_json::{Value, json};
 
@@ -93,8 +94,13 @@ fn put_is_a_call_and_stores_nothing() {
     assert_eq!(fixture.keys(), ["/p/n"]);
 }
 
+fn release(prefix: &str) -> Option<Kind> {
+    let release = proto::instar::log::ReleaseMount { prefix: prefix.to_owned() };
+    Some(Kind::ReleaseMount(release))
+}
+
 #[test]
-fn former_mount_rejects_puts_for_a_while() {
+fn former_mount_rejects_puts_until_it_is_released() {
     let ends: [fn(&mut Fixture); 3] = [
         |fixture| fixture.change(mount("")),
         |fixture| fixture.change(mount("/moved/")),
@@ -108,20 +114,23 @@ fn former_mount_rejects_puts_for_a_while() {
         fixture.log.time_ms = Some(5_000);
         end(&mut fixture);
         fixture.restart();
-        fixture.log.time_ms = Some(5_000 + MODULE_FORMER_MOUNT_MS - 1);
+        fixture.log.time_ms = Some(5_000 + 100 * MODULE_FORMER_MOUNT_MS);
         assert!(fixture.reject(|log| log.put(RUN, "[]")).contains("was unmounted"));
         assert!(
             txn(&mut fixture, unless("/none", vec![Op::RequestPut(put(RUN, 0))], vec![])).is_err()
         );
         fixture.accept(|log| log.put("/other", "0"));
-        fixture.log.time_ms = Some(5_000 + MODULE_FORMER_MOUNT_MS);
+        assert!(fixture.reject(|log| log.host_command(release("/rp"))).contains("name exactly"));
+        for _ in 0..2 {
+            fixture.accept(|log| log.host_command(release("/rpc/")));
+        }
         fixture.accept(|log| log.put(RUN, "[]"));
         assert_eq!(fixture.keys(), ["/other", RUN]);
     }
 }
 
 #[test]
-fn former_mount_can_be_mounted_again_or_freed() {
+fn former_mount_can_be_mounted_again_and_outlasts_a_second_unmount() {
     let mut fixture = mounted();
     fixture.change(mount(""));
     fixture.change(mount("/rpc/"));
@@ -129,7 +138,7 @@ fn former_mount_can_be_mounted_again_or_freed() {
     fixture.change(mount(""));
     fixture.reject(|log| log.put(RUN, "[]"));
     fixture.change(mount(""));
-    fixture.accept(|log| log.put(RUN, "[]"));
+    fixture.reject(|log| log.put(RUN, "[]"));
 
     let mut earlier = Fixture::with(probes::rust(), Environment::V8);
     earlier.change(mount("/rpc/"));

@@ -10,12 +10,9 @@ const OWN_STORAGE: &str = "it tunes etcd's storage engine, which Instar does not
 const OWN_RAFT: &str = "it tunes etcd's Raft implementation, and Instar has no such setting";
 const SOCKETS: &str = "SO_REUSEADDR is always set";
 const FALLBACK: &str = "there is no fallback mode";
-const V2: &str = "it is deprecated and scheduled for removal, and Instar never had a v2 store";
 const PROFILES: &str = "use perf to profile Instar";
 const COMPACTION: &str = "compaction steps are log entries of a fixed size";
 const DOWNGRADE: &str = "etcd's downgrade procedure does not apply";
-const V2_PHASES: &[&str] =
-    &["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
 
 const fn without_effect(
     name: &'static str,
@@ -39,7 +36,6 @@ pub(super) static FLAGS: &[Flag] = &[
     without_effect("raft-write-timeout", Member, Duration, "5s", OWN_RAFT),
     without_effect("discovery-fallback", Clustering, Choice(&["exit", "proxy"]), "exit", FALLBACK),
     without_effect("pre-vote", Clustering, Boolean, "true", OWN_RAFT),
-    without_effect("v2-deprecation", Clustering, Choice(V2_PHASES), "write-only", V2),
     without_effect("enable-pprof", Monitoring, Boolean, "false", PROFILES),
     without_effect("compaction-batch-limit", Features, Signed64, "1000", COMPACTION),
     without_effect("compaction-sleep-interval", Features, Duration, "10ms", COMPACTION),

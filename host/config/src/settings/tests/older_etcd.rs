@@ -122,7 +122,6 @@ fn obsolete_values_cause_only_a_warning() {
         ("proxy-failure-wait", "5000"),
         ("logger", "capnslog"),
         ("log-package-levels", "etcdmain=DEBUG"),
-        ("v2-deprecation", "not-yet"),
     ] {
         for config in in_every_form(name, value).map(served) {
             let warns =

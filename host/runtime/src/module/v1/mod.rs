@@ -86,7 +86,14 @@ impl Program {
             admit: serves.contains(abi::Served::ADMIT),
             react: serves.contains(abi::Served::REACT),
         };
-        Ok(ModuleDescription { name, version, serves, interface: 1 })
+        Ok(ModuleDescription {
+            name,
+            version,
+            serves,
+            interface: 1,
+            queries_ignore_time: false,
+            notices_enabling: false,
+        })
     }
 
     pub(super) fn run(

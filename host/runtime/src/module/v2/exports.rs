@@ -72,7 +72,14 @@ impl Exports {
         let flags = guest.u8_at(at, 16)?;
         let serves = Hooks { call: flags & 1 != 0, admit: flags & 2 != 0, react: flags & 4 != 0 };
         let (name, version) = (text("name", 0)?, text("version", 8)?);
-        Ok(ModuleDescription { name, version, serves, interface: 2 })
+        Ok(ModuleDescription {
+            name,
+            version,
+            serves,
+            interface: 2,
+            queries_ignore_time: false,
+            notices_enabling: false,
+        })
     }
 
     /// Starts a new instance and calls `init`. Returns the module's objection, if it has one.

@@ -168,6 +168,7 @@ pub fn snapshots() -> Vec<Vec<u8>> {
         membership: Some(membership()),
         removed_member_ids: vec![4],
         history: Some(log::History { id: 5, ..Default::default() }),
+        first_entries: Vec::from_iter(log_id(7)),
     };
     vec![join(&[(0, &header.encode_to_vec()), (20, &stored.encode_to_vec())])]
 }

@@ -1,0 +1,69 @@
+//! All voters that have stored a write but one return on old copies of their directories, and the cluster loses
+//! the write. Checks that the last of them saves it, raises only LOST_WRITES, and serves again.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use proto::{AlarmKind, etcdserverpb as pb};
+use rand::seq::SliceRandom;
+use tests::client::Client;
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::repair::{self, announce, hosts, voters, without};
+use crate::work::Actor;
+use crate::world::world;
+
+const KEY: &str = "forgotten write";
+/// Longer than a member takes to sync its state, which then shows that the write is committed.
+const SYNC_TIME: Duration = Duration::from_secs(10);
+
+pub async fn run(actor: &mut Actor) -> Result<()> {
+    let mut voters = voters();
+    if voters.len() < 3 {
+        return Ok(());
+    }
+    voters.shuffle(&mut actor.random);
+    let quorum = &voters[..=voters.len() / 2];
+    let (holder, copied) = (quorum[0], &quorum[1..]);
+    let member = |host: usize| &world().members[host];
+    let copy = |host: usize| PathBuf::from(format!("forgotten.{host}"));
+    copied.iter().try_for_each(|host| member(*host).copy_data_to(&copy(*host)))?;
+    let take_down =
+        |hosts: &[usize]| Vec::from_iter(hosts.iter().map(|it| (*it, member(*it).take_down())));
+    let mut stopped = take_down(&without(&hosts(), quorum));
+    actor.retry_on(&[holder], "write", async |client: Client| client.put(KEY, "").await).await?;
+    sleep(SYNC_TIME).await;
+    announce("start old copies", copied);
+    let holders_flags = member(holder).take_down();
+    stopped.extend(take_down(copied));
+    copied.iter().try_for_each(|host| member(*host).replace_data_by(&copy(*host)))?;
+    stopped.into_iter().for_each(|(host, flags)| member(host).deploy(flags));
+    actor
+        .retry_on(copied, "write later", async |client: Client| client.put("later", "").await)
+        .await?;
+    member(holder).deploy(holders_flags);
+
+    let alarms = async |client: Client| {
+        let alarms = client.alarms().await?;
+        if alarms.is_empty() { Err(Status::unavailable("no alarm yet")) } else { Ok(alarms) }
+    };
+    let alarms = actor.retry_on(copied, "wait for the alarm", alarms).await?;
+    ensure!(alarms.iter().all(|it| it.alarm == AlarmKind::LostWrites.number()), "{alarms:?}");
+    let mut is_saved = false;
+    for file in fs::read_dir(member(holder).directory().join("member/replaced"))? {
+        is_saved |= fs::read(file?.path())?.windows(KEY.len()).any(|it| it == KEY.as_bytes());
+    }
+    ensure!(is_saved, "no backup has the write");
+    for alarm in alarms {
+        let action = pb::alarm_request::AlarmAction::Deactivate.into();
+        let request = pb::AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm };
+        actor
+            .retry("disarm", async |mut client: Client| client.maintenance.alarm(request).await)
+            .await?;
+    }
+    world().count("work: save a lost write", 1);
+    repair::wait_for_reads(actor, &hosts()).await
+}
