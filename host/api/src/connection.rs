@@ -174,7 +174,7 @@ fn loopback<C: Backend>(
     certificate_name: Option<CertificateName>,
     socket: Arc<ClientConnection>,
 ) -> Loopback {
-    Loopback::new(move |io| {
+    Loopback::new(service.backend.scheduler().response_memory().clone(), move |io| {
         let client = Http2Client {
             certificate_name: certificate_name.clone(),
             socket: socket.clone(),

@@ -51,11 +51,26 @@ pub enum RequestError {
     Unavailable(String),
 }
 
+impl RequestError {
+    /// The code is one that etcd's clients do not retry.
+    pub(crate) fn read_too_large(cause: &str) -> Self {
+        let message = format!("instar: {cause}; set a limit and read in pages, or use RangeStream");
+        Self::Rejected(Rejection { code: instar_apply::command::RESOURCE_EXHAUSTED, message })
+    }
+}
+
 impl From<Refused> for RequestError {
     fn from(refused: Refused) -> Self {
         match refused {
             Refused::QueueFull => Self::TooManyRequests,
             Refused::TimedOut => Self::NotProposed,
+            Refused::TooLarge { largest_bytes } => Self::read_too_large(&format!(
+                "the response would exceed {} MiB, the most that this member's memory allows",
+                largest_bytes >> 20
+            )),
+            Refused::NoMemory => Self::read_too_large(
+                "other large responses take this member's memory; try again later",
+            ),
         }
     }
 }

@@ -197,3 +197,19 @@ pub const LIVE_QUERY_RETRY: Duration = Duration::from_millis(200);
 pub const LIVE_QUERY_CLOCK_INTERVAL: Duration = Duration::from_millis(900);
 /// The first pause of the backoffs of live queries. It doubles up to `LIVE_QUERY_CLOCK_INTERVAL`.
 pub const LIVE_QUERY_FIRST_PAUSE: Duration = Duration::from_millis(1);
+
+// Limits of the memory for responses.
+
+/// What a query for past events may take. A larger revision is read in parts.
+pub const WATCH_PAGE_MEMORY_BYTES: usize = 4 << 20;
+/// The events of a watch response up to this size, with their previous values, are sent at once. Larger ones are
+/// collected within the member's memory for responses. It is below the least size of a fragment, which exceeds
+/// `--max-request-bytes` by 512 KiB.
+pub const WATCH_SMALL_RESPONSE_BYTES: usize = 384 << 10;
+/// What the gateway takes to convert a response: for each byte, a copy and its Base64 in a growing buffer, and for
+/// each key or event, a decoded message.
+pub const GATEWAY_BYTES_PER_BYTE: usize = 4;
+pub const GATEWAY_BYTES_PER_FIELD: usize = 1 << 10;
+/// The least work that the state machine estimates for a key that a write may return. It counts at most 1,000
+/// keys of a range that a transaction reads, and eight times this work for a deleted key.
+pub const LISTED_KEY_WORK_BYTES: usize = 256;

@@ -279,8 +279,9 @@ impl Applier {
         let events =
             self.outputs.feed.collect(&overlay, keys.filter(|_| derived.is_none()), &outcomes);
         let writes = overlay.into_writes();
-        let rows = Waiters::rows_of(&writes);
-        if has_modules {
+        let rows = Waiters::rows_of(&writes).map_err(io::Error::other)?;
+        // A comparison would hold all rows of a large delete in memory.
+        if has_modules || writes.has_spilled() {
             self.outputs.shadows.skip(commands.len())
         } else {
             self.feed_shadow_run(entries, &commands, &outcomes, &writes, cost)

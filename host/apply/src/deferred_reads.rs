@@ -11,14 +11,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_raft::types::Entry;
-use instar_runtime::{CallError, Fault, Outcome, PinnedView, QueryError};
-use instar_storage::View;
+use instar_runtime::{CallError, Claim, Fault, LocalFailure, Outcome, PinnedView, QueryError};
+use instar_storage::{StorageError, View};
 use prost::encoding::{WireType, encode_key, encode_varint};
 
 use super::entries::command_of;
 use super::fields::Fields;
 use super::operation_metrics::ETCD;
-use crate::limits::QUERY_RESPONSE_BYTES;
 
 /// The field that holds a query.
 const QUERY: u32 = 1000;
@@ -52,14 +51,34 @@ pub(super) fn before_compaction(entries: &[Entry]) -> &[Entry] {
     entries.iter().skip(1).position(is_compaction).map_or(entries, |last| &entries[..=last])
 }
 
-/// Replaces each query in the body of a TxnResponse or DeleteRangeResponse by its response.
+/// Replaces each query in the body of a TxnResponse or DeleteRangeResponse by its response. `run` must take the
+/// memory of its responses from `claim`.
 pub fn complete_response(
     body: &Bytes,
+    claim: &Claim,
     run: &mut dyn FnMut(&[u8]) -> Result<Bytes, QueryError>,
 ) -> Result<Bytes, QueryError> {
     let mut completion = Completion { body, run, parts: Vec::new(), bytes: 0 };
     completion.message(body.strip_prefix(MARK).unwrap_or(body), Message::Txn, DEPTH)?;
-    Ok(completion.parts.concat().into())
+    // The other parts are added to the buffer of the largest one, so that it is not copied.
+    let Completion { mut parts, bytes, .. } = completion;
+    let Some(largest) = (0..parts.len()).max_by_key(|at| parts[*at].len()) else {
+        return Ok(Bytes::new());
+    };
+    let mut response = Vec::from(std::mem::take(&mut parts[largest]));
+    let added_bytes = bytes - response.len();
+    if !claim.take_for(&mut response, added_bytes) {
+        return Err(CallError::Local(LocalFailure::Storage(StorageError::Interrupted)).into());
+    }
+    let (own_bytes, start) = (response.len(), parts[..largest].iter().map(Bytes::len).sum());
+    response.resize(bytes, 0);
+    response.copy_within(..own_bytes, start);
+    let mut end = 0;
+    for (at, part) in parts.iter().enumerate() {
+        response[end..end + part.len()].copy_from_slice(part);
+        end += if at == largest { own_bytes } else { part.len() };
+    }
+    Ok(response.into())
 }
 
 /// The messages that can hold a query.
@@ -83,7 +102,7 @@ impl Message {
     }
 }
 
-/// The response in parts, so that a large one is copied only once.
+/// The response in parts.
 struct Completion<'a> {
     body: &'a Bytes,
     run: &'a mut dyn FnMut(&[u8]) -> Result<Bytes, QueryError>,
@@ -115,9 +134,6 @@ impl Completion<'_> {
             } else {
                 self.push(self.body.slice_ref(&rest[..rest.len() - fields.0.len()]));
             }
-            if self.bytes > QUERY_RESPONSE_BYTES {
-                return Err(CallError::Fault(Fault::answer_too_long()).into());
-            }
         }
         Ok(())
     }
@@ -140,7 +156,10 @@ mod tests {
     }
 
     fn completed(body: &[u8]) -> Result<Bytes, QueryError> {
-        complete_response(&[MARK, body].concat().into(), &mut |query| Ok(query.repeat(100).into()))
+        let claim = instar_runtime::ResponseMemory::new(1 << 20).claim();
+        complete_response(&[MARK, body].concat().into(), &claim, &mut |query| {
+            Ok(query.repeat(100).into())
+        })
     }
 
     #[test]

@@ -82,6 +82,10 @@ pub const CHECKPOINT_INTERVAL_MS: u64 = 3_000;
 
 /// Events queued for one worker thread. Events above this size are read from storage later.
 pub const WATCH_FEED_BYTES: usize = 64 << 20;
+/// The deletions of a batch that the feed carries, each counted with the overhead: about 20,000 short keys.
+/// Watchers read a batch with more from storage.
+pub const WATCH_FEED_DELETED_BYTES: usize = 4 << 20;
+pub const WATCH_EVENT_OVERHEAD_BYTES: usize = 128;
 /// The number of batches in that queue.
 pub const WATCH_FEED_BATCHES: usize = 65_536;
 /// The size of the events without a matching watcher that may queue up before a worker is woken.

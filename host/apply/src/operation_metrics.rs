@@ -124,8 +124,7 @@ pub(crate) fn applied(commands: &[Entry], outcomes: &[Outcome], keys: Option<Tab
     let mut counts = Counts::default();
     for (command, outcome) in commands.iter().zip(outcomes) {
         let Ok(body) = &outcome.response else { continue };
-        let is_key = |table| Some(table) == keys;
-        let rows = outcome.events.iter().filter(|row| is_key(row.table)).count() as u64;
+        let rows = keys.map_or(0, |keys| outcome.events.count_in(keys)) as u64;
         counts.add(Counts::of(&command.command, body, rows));
     }
     counts.record();

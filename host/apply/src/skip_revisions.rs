@@ -39,7 +39,7 @@ pub(crate) fn execute(
     let derived = if tables.any(|it| it.id == table && state_rows::is_known(it))
         && state_rows::check(table, &key, &value).is_ok()
     {
-        repair::rebuild(context.machine, &view.with_writes(&with_row()?.into_writes()))?
+        repair::rebuild(context.machine, &*view.with_writes(&with_row()?.into_writes())?)?
     } else {
         None
     };

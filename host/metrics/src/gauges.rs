@@ -32,6 +32,9 @@ pub struct Gauges {
     pub db_size_in_use_bytes: u64,
     pub state_file_bytes: u64,
     pub disk: DiskGauges,
+    /// Both are 0 if unknown.
+    pub memory_limit_bytes: u64,
+    pub memory_used_bytes: u64,
     pub backup_age_s: u64,
     pub quota_bytes: i64,
     /// The other members.
@@ -118,6 +121,8 @@ pub(super) struct SampledGauges {
     size_in_use: IntGauge,
     state_file: IntGauge,
     backup_age: IntGauge,
+    memory_limit: IntGauge,
+    memory_used: IntGauge,
     disk_free: IntGauge,
     disk_reserve: IntGauge,
     disk_lacks_reserve: IntGauge,
@@ -163,6 +168,8 @@ impl SampledGauges {
             disk_free: to.gauge("instar_disk_free_bytes", "Free bytes on the disk of the data directory, or on the disk of the log if that has fewer; -1 if unknown."),
             disk_reserve: to.gauge("instar_disk_reserve_bytes", "Disk space that is kept for deletes, compactions and restarts; 0 if the size of the disk is unknown."),
             disk_lacks_reserve: to.gauge("instar_disk_lacks_reserve", "1 if the file system gives the reserve's files no space, so that other programs can take the reserve."),
+            memory_limit: to.gauge("instar_memory_limit_bytes", "The memory limit that the member assumes: the flag's, its container's, or else the host's memory. 0 if unknown."),
+            memory_used: to.gauge("instar_memory_used_bytes", "The member's anonymous memory, which the kernel cannot take back. At rest it must stay below half of the limit."),
             disk_lacks_checksums: to.gauge("instar_disk_lacks_checksums", "1 if the log or the state is on Btrfs without copy-on-write, so that a mirror can return old data."),
             disk_room: to.gauge("instar_disk_room_bytes", "Disk space for new data: what is free or reusable, minus the reserve. Negative while the reserve is in use."),
             disk_full: to.gauge("instar_disk_refuses_writes", "1 while writes that add data are refused, because the leader or a quorum has no disk space."),
@@ -208,6 +215,8 @@ impl SampledGauges {
         self.state_file.set(number(sample.state_file_bytes));
         self.backup_age.set(number(sample.backup_age_s));
         self.disk_free.set(sample.disk.free_bytes.map_or(-1, number));
+        self.memory_limit.set(number(sample.memory_limit_bytes));
+        self.memory_used.set(number(sample.memory_used_bytes));
         self.disk_lacks_reserve.set(sample.disk.lacks_reserve.into());
         self.disk_lacks_checksums.set(sample.disk.lacks_checksums.into());
         self.disk_reserve.set(number(sample.disk.reserve_bytes));

@@ -165,6 +165,8 @@ pub const LARGE_READ_MEMORY_BYTES: usize = 40 << 20;
 /// One client's part of the budget for responses, or half of the budget if that is less. Above it,
 /// none of its reads of that size starts, and the excess does not count against other clients.
 pub const RESPONSES_SHARE_BYTES: usize = 128 << 20;
+/// How often a response that waits for memory asks again.
+pub const RESPONSE_MEMORY_POLL: Duration = Duration::from_millis(10);
 /// The most that one connection's responses count as, divided equally among the reads it may have.
 pub const CONNECTION_RESPONSES_BYTES: usize = 32 << 20;
 /// Small range reads of one connection that are queued, running or being sent. Further ones wait.
@@ -206,6 +208,8 @@ pub const WATCH_QUEUES_BYTES: usize = 128 << 20;
 pub const WATCH_STREAM_MIN_BYTES: usize = 16 << 10;
 /// The data that one query reads for lagging watchers. A single revision may exceed it.
 pub const WATCH_PAGE_BYTES: usize = 256 << 10;
+/// The rows that such a query may return. A revision with more is read in parts.
+pub const WATCH_PAGE_ROWS: usize = 16 << 10;
 /// Such pages that are cached for the watchers of other worker threads.
 pub const WATCH_CACHED_PAGES: usize = 16;
 /// Catch-up pauses for the time that it worked, once for each multiple of this rate of writes, up to the

@@ -17,12 +17,14 @@
 
 mod engine;
 mod error;
+mod events;
 mod limits;
 mod loader;
 mod machine;
 mod module;
 pub mod parsers;
 mod registry;
+mod response_memory;
 mod sandbox;
 #[cfg(test)]
 mod tests;
@@ -35,6 +37,7 @@ pub use error::{
     ApplyError, CallError, Fault, LocalFailure, OUT_OF_FUEL, QueryError, Rejection, RuntimeError,
     StepError,
 };
+pub use events::{Events, RowRef};
 pub use loader::Runtime;
 pub use machine::Machine;
 pub use machine::apply::{Applied, ReusableInstance};
@@ -46,9 +49,8 @@ pub use module::{
     TouchedKey, Usage, WAIT_MARK, Written, split_path,
 };
 pub use registry::{ActiveQuerier, ComponentRegistry};
-pub use types::{
-    Admission, Cost, Description, Entry, Outcome, PinnedView, QueryResponse, Route, RowRef,
-};
+pub use response_memory::{Claim, ResponseMemory, Shortage};
+pub use types::{Admission, Cost, Description, Entry, Outcome, PinnedView, QueryResponse, Route};
 
 /// The built-in KV state machine.
 pub const BUILT_IN: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/machine.wasm"));

@@ -88,6 +88,12 @@ pub const QUERIES_PER_INSTANCE: u32 = 10_000;
 /// An instance whose memory a query has grown beyond this size, for example to sort a list, is
 /// replaced at once. Wasm memory never shrinks.
 pub const QUERY_INSTANCE_BYTES: usize = 8 << 20;
+/// A response up to this size takes nothing of the member's `ResponseMemory`. The limits per connection bound
+/// such responses. A larger one takes the memory in steps.
+pub const CLAIM_FREE_BYTES: usize = 512 << 10;
+pub const CLAIM_STEP_BYTES: usize = 1 << 20;
+/// From this size on, the buffer of a response gets the address space for the largest response.
+pub const RESERVED_BUFFER_BYTES: usize = 16 << 20;
 /// Batches that an instance applies before it is replaced.
 pub const APPLIED_BATCHES: u32 = 1_000;
 /// Functions in a component. Compiling takes a few kilobytes for each, and a component could hold

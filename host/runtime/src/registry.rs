@@ -220,19 +220,24 @@ impl ActiveQuerier {
 
     /// See [`Querier::query`].
     pub fn query(&mut self, view: &Arc<View>, request: &[u8]) -> Result<QueryResponse, QueryError> {
-        self.query_through(view, view, request)
+        let _timer = self.clock.start("query");
+        self.switch_for(view)
+            .call_with_fallback(|reader, fuel| reader.query_within(view, request, fuel))
     }
 
-    /// Like [`Self::query`], where `tables` is a wrapper around `view`.
+    /// Like [`Self::query`], where `tables` is `view` or a wrapper around it. After a failure, ask `claim`
+    /// whether the query lacked memory.
     pub fn query_through(
         &mut self,
         view: &View,
         tables: &Arc<impl instar_storage::Tables + Send + Sync + 'static>,
         request: &[u8],
+        claim: &Arc<crate::Claim>,
     ) -> Result<QueryResponse, QueryError> {
         let _timer = self.clock.start("query");
-        self.switch_for(view)
-            .call_with_fallback(|reader, fuel| reader.query_within(tables, request, fuel))
+        self.switch_for(view).call_with_fallback(|reader, fuel| {
+            reader.query_claimed(tables, request, fuel, Some(claim))
+        })
     }
 
     /// Like [`Self::query`], for one that the host can do without. A fault does not count against the machine.

@@ -40,13 +40,6 @@ pub struct Entry {
     pub command: Bytes,
 }
 
-/// Identifies a row.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RowRef {
-    pub table: TableId,
-    pub key: Bytes,
-}
-
 /// The result of applying an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
@@ -55,7 +48,7 @@ pub struct Outcome {
     /// The state's revision after the entry.
     pub revision: u64,
     /// Durable rows that the entry wrote or removed, for watchers and timers, in order.
-    pub events: Vec<RowRef>,
+    pub events: crate::Events,
     /// Whether [`super::Querier::next_task`] has something to propose.
     pub task_pending: bool,
     /// XXH3-128 over the entry's writes, response, revision and events. Equal on all replicas.

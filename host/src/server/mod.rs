@@ -400,6 +400,11 @@ fn start_shutdown_watchdog() -> std::io::Result<Arc<()>> {
 }
 
 fn new_scheduler(config: &Config, node: &Node, request_timeout: Duration) -> Arc<Scheduler> {
-    let (cores, budget) = (node.handle_count(), config.caches.in_flight_bytes());
-    Scheduler::new(cores, budget, request_timeout, &config.client_limits, node.status.clone())
+    Scheduler::new(
+        node.handle_count(),
+        &config.caches,
+        request_timeout,
+        &config.client_limits,
+        node.status.clone(),
+    )
 }

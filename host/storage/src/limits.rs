@@ -80,6 +80,20 @@ pub const OVERLAY_ARENA_BYTES: usize = 64 << 10;
 /// The size of the first arena block. Most batches are one small entry, and small allocations are
 /// cheap.
 pub const OVERLAY_FIRST_ARENA_BYTES: usize = 1 << 10;
+/// An overlay spills its rows once it holds this many deletions, or deletions of keys of this size. A
+/// deleted key takes about 900 bytes there, with the rows that record it, and five times its own size.
+pub const SPILL_DELETIONS: usize = 16 << 10;
+pub const SPILL_KEY_BYTES: usize = 1 << 20;
+/// Spilled rows are compressed in chunks of at least this size and this many rows. The first key of each chunk
+/// stays in memory.
+pub const SPILL_CHUNK_BYTES: usize = 32 << 10;
+pub const SPILL_CHUNK_ROWS: usize = 16;
+/// The compressed chunks that stay in memory, so that most overlays need no file.
+pub const SPILL_MEMORY_BYTES: usize = 2 << 20;
+/// The keys that are sorted into a `KeySet` at once.
+pub const KEY_SET_PENDING_BYTES: usize = 256 << 10;
+/// A rebuild packs the rows that it has put in ascending order, after this many.
+pub const PACKED_ASCENDING_ROWS: usize = 512;
 /// The unit in which the log file grows and is reused. A log on a small volume uses the budget's margin instead.
 pub const LOG_SEGMENT_BYTES: u64 = 4 << 20;
 /// The segments at the start of the log file that always keep their disk space. The entries that a member
@@ -104,9 +118,10 @@ pub const DERIVED_RECORD_BYTES: usize = 256 << 10;
 /// them.
 pub const DERIVED_CHANGES_BYTES: u64 = 4 << 20;
 pub const DERIVED_CHANGES_DIVISOR: u64 = 4;
-/// A batch that changes more of the derived tables than this is not saved as changes. A new copy is
-/// saved in slices instead.
-pub const DERIVED_BATCH_BYTES: usize = 32 << 20;
+/// A batch that changes more of the derived tables than both this size and their size divided by the divisor
+/// is not saved as changes, which are all in memory at once. A new copy is saved in slices instead.
+pub const DERIVED_BATCH_BYTES: u64 = 6 << 20;
+pub const DERIVED_BATCH_DIVISOR: u64 = 32;
 /// From this many rows of one table on, a batch is written in one pass instead of row by row.
 pub const BULK_ROWS: usize = 2_000;
 /// The same for deletions from a derived table. Those of a compaction are adjacent.
@@ -121,7 +136,7 @@ pub const COPY_BYTES: usize = 256 << 10;
 pub const SNAPSHOT_APPLIED_STATE_BYTES: usize = 1 << 20;
 /// The size of the dirty keys that may accumulate while a defragmentation copies one chunk. Above
 /// it, the defragmentation fails.
-pub const DEFRAGMENT_DIRTY_BYTES: usize = 128 << 20;
+pub const DEFRAGMENT_DIRTY_BYTES: usize = 32 << 20;
 /// The size of a key or value in a snapshot.
 pub const SNAPSHOT_FIELD_BYTES: usize = 64 << 20;
 /// The longest frame of the log in which every bit is tried, if no Hamming code locates the flipped

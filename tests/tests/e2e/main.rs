@@ -47,6 +47,7 @@ mod machines;
 mod maintenance;
 mod membership;
 mod membership_differential;
+mod memory;
 mod metrics;
 mod migration;
 mod mixed_loads;
@@ -265,6 +266,13 @@ const CASES: &[Case] = &tests::cases![
     locks::disconnected_clients_leave_no_keys,
     large_writes::reads_of_a_write_are_completed_by_one_member,
     large_writes::large_lease_and_range_are_deleted_in_one_revision: alone slow,
+    memory::large_lease_expires_within_the_limit: alone,
+    memory::large_values_are_served_or_refused_within_the_limit,
+    memory::every_command_is_tried_or_small,
+    memory::many_keys_fit_every_request: alone slow,
+    memory::many_leases_fit_every_request: alone slow,
+    memory::long_keys_fit_every_request: alone slow,
+    memory::large_values_fit_every_request: alone slow,
     leases::expire_on_time: main,
     leases::expiry_events_match_etcd,
     leases::expire_on_time_under_faults: slow,

@@ -18,11 +18,13 @@ const HOLDERS: [(&str, &str); 8] = [
     ("etcd_backup", "member/etcd-backup"),
 ];
 
+pub fn metric(metrics: &str, name: &str) -> Option<i64> {
+    metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+}
+
 /// `None` if the member does not know the size of its disk.
 pub fn of_member(address: &str, metrics: &str) -> Option<Finding> {
-    let value = |name: &str| -> Option<i64> {
-        metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
-    };
+    let value = |name: &str| metric(metrics, name);
     let bytes = |name: &str| u64::try_from(value(name)?).ok();
     let free = bytes("instar_disk_free_bytes")?;
     let (room, reserve) = (value("instar_disk_room_bytes")?, bytes("instar_disk_reserve_bytes")?);

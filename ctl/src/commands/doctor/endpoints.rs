@@ -10,7 +10,7 @@ use super::ports::{self, Port};
 use super::report::Problem;
 use super::servers::Servers;
 use super::waiting::{self, Waiting};
-use super::{clock, disk_space, finding, take_over};
+use super::{clock, disk_space, finding, memory, take_over};
 use crate::client::Client;
 use crate::commands::cluster::endpoint;
 use crate::commands::rpc;
@@ -76,12 +76,14 @@ pub async fn check_host(settings: &Settings, address: &str) -> Vec<Finding> {
         Err(why) => not_checked(&subject, why),
     };
     let subject = format!("the free disk space of {address}");
-    let space = match get("/metrics").await.map(|it| disk_space::of_member(address, it.body())) {
+    let metrics = get("/metrics").await;
+    let memory = metrics.as_ref().ok().and_then(|it| memory::of_member(address, it.body()));
+    let space = match metrics.map(|it| disk_space::of_member(address, it.body())) {
         Ok(Some(finding)) => finding,
         Ok(None) => not_checked(&subject, "its metrics do not report it"),
         Err(why) => not_checked(&subject, why),
     };
-    vec![clock, space]
+    [clock, space].into_iter().chain(memory).collect()
 }
 
 /// Says why an endpoint has failed a request. Adds what it finds about this host to `host`.

@@ -12,6 +12,7 @@ mod host;
 mod instar_checks;
 mod lag;
 mod load_checks;
+mod memory;
 mod ports;
 mod report;
 pub mod servers;

@@ -1,7 +1,8 @@
 //! `snapshot status`: verifies a snapshot file and summarises it.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
 
 use bolt::Database;
 use crc::{CRC_32_ISCSI, Crc};
@@ -57,7 +58,9 @@ fn examine(file: File) -> Result<SnapshotStatus, Box<dyn std::error::Error>> {
         bytes: database.bytes(),
         version: String::new(),
     };
-    let mut keys = HashSet::new();
+    // The keys themselves would take ten times the memory. Among ten million keys, two share a hash in
+    // one run of 300,000, and then count as one.
+    let (mut keys, hasher) = (BTreeSet::new(), RandomState::new());
     for name in database.buckets() {
         hash.update(name);
         let Some(mut rows) = database.rows(name)? else { continue };
@@ -74,10 +77,11 @@ fn examine(file: File) -> Result<SnapshotStatus, Box<dyn std::error::Error>> {
                     status.revision = revision.main;
                     let pair = KeyValue::decode(value)
                         .map_err(|why| format!("invalid key-value in bucket \"key\": {why}"))?;
+                    let key = hasher.hash_one(pair.key);
                     if revision.is_tombstone {
-                        keys.remove(&pair.key)
+                        keys.remove(&key)
                     } else {
-                        keys.insert(pair.key)
+                        keys.insert(key)
                     };
                 }
                 _ => {}

@@ -16,12 +16,8 @@ use proto::instar::v1::ModuleContents;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::support::reject;
 use crate::error::RequestError;
 use crate::limits::QUERY_RESPONSE_BYTES;
-
-/// A gRPC status code that etcd's clients do not retry.
-const RESOURCE_EXHAUSTED: u32 = 8;
 
 #[derive(Clone)]
 pub struct Shared {
@@ -107,10 +103,7 @@ fn fault_error(fault: Fault, may_roll_back: bool) -> RequestError {
     } else {
         return RequestError::Internal(CallError::Fault(fault).to_string());
     };
-    reject(
-        RESOURCE_EXHAUSTED,
-        format!("{cause}; set a limit and read in pages, or use RangeStream"),
-    )
+    RequestError::read_too_large(&cause)
 }
 
 #[cfg(test)]

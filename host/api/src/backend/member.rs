@@ -53,6 +53,8 @@ pub trait StatusBackend: MemberBackend {
 pub trait MetricsBackend: StatusBackend {
     fn disk(&self) -> DiskGauges;
 
+    fn memory_limit_bytes(&self) -> Option<u64>;
+
     /// The metrics that the state machine reports.
     fn machine_metrics(&self) -> Vec<MachineGauge>;
 

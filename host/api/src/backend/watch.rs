@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use instar_apply::WatchEvent;
-use instar_node::watch::Hub;
+use instar_node::watch::{Hub, PastEvents};
 
 use super::identity::IdentityBackend;
 
 /// For the Watch, Lock and Election services.
-pub trait WatchBackend: IdentityBackend {
+pub trait WatchBackend: IdentityBackend + PastEvents {
     /// The watch hub of this runtime.
     fn watches(&self) -> &Hub;
 

@@ -249,12 +249,12 @@ impl Frame {
 }
 
 /// Writes the tag and length of a length-delimited field.
-pub(crate) fn put_prefix(out: &mut BytesMut, field: u32, content_bytes: usize) {
+pub(crate) fn put_prefix(out: &mut impl BufMut, field: u32, content_bytes: usize) {
     encode_key(field, WireType::LengthDelimited, out);
     encode_varint(content_bytes as u64, out);
 }
 
-pub(crate) fn put_number(out: &mut BytesMut, field: u32, number: u64) {
+pub(crate) fn put_number(out: &mut impl BufMut, field: u32, number: u64) {
     if number != 0 {
         encode_key(field, WireType::Varint, out);
         encode_varint(number, out);

@@ -1,9 +1,12 @@
 //! An in-memory HTTP/2 connection to this process's gRPC server, for the gateway or the console.
 //! Each client connection has its own, so the per-connection limits apply to their calls too.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use h2::client::SendRequest;
 use instar_config::logging;
+use instar_runtime::ResponseMemory;
 use tokio::io::DuplexStream;
 use tokio::sync::Mutex;
 
@@ -14,12 +17,16 @@ use crate::limits;
 pub(crate) struct Loopback {
     serve: Box<dyn Fn(DuplexStream) + Send + Sync>,
     sender: Mutex<Option<SendRequest<Bytes>>>,
+    pub(crate) memory: Arc<ResponseMemory>,
 }
 
 impl Loopback {
     /// `serve` starts serving gRPC on the server's end of a new connection.
-    pub(crate) fn new(serve: impl Fn(DuplexStream) + Send + Sync + 'static) -> Loopback {
-        Loopback { serve: Box::new(serve), sender: Mutex::new(None) }
+    pub(crate) fn new(
+        memory: Arc<ResponseMemory>,
+        serve: impl Fn(DuplexStream) + Send + Sync + 'static,
+    ) -> Loopback {
+        Loopback { serve: Box::new(serve), sender: Mutex::new(None), memory }
     }
 
     /// Returns a handle that is ready to send a request.

@@ -67,6 +67,8 @@ async fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Ga
         db_size_in_use_bytes: status.db_size_in_use_bytes,
         state_file_bytes: status.state_file_bytes,
         disk: backend.disk(),
+        memory_limit_bytes: backend.memory_limit_bytes().unwrap_or(0),
+        memory_used_bytes: instar_config::Caches::used_bytes().unwrap_or(0),
         backup_age_s: backend.backup_age().as_secs(),
         quota_bytes: quota_bytes(&service.settings),
         peers: members.filter(|id| *id != own).collect(),

@@ -27,6 +27,7 @@ pub struct NodeBackend {
     pub(super) leases: LeaseClient,
     pub(super) watches: Hub,
     pub(super) previous_values: Arc<PreviousCache>,
+    pub(super) memory_limit_bytes: Option<u64>,
 }
 
 impl NodeBackend {
@@ -53,6 +54,7 @@ impl NodeBackend {
                     .with_recent_bytes(watch_cache_bytes - previous_bytes)
                     .with_queue_bytes(caches.in_flight_bytes() / handle_count),
                 previous_values: previous_values.clone(),
+                memory_limit_bytes: caches.memory_bytes(),
                 shared: shared.clone(),
                 handle,
                 reader: Mutex::new(shared.machines.reader()),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use instar_apply::WatchEvent;
 use instar_config::logging;
-use instar_node::watch::{WatchMessage, WatchRequest, WatchStream};
+use instar_node::watch::{StoredEvents, StoredPart, WatchMessage, WatchRequest, WatchStream};
 use instar_runtime::Route;
 use prost::Message;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -20,6 +20,7 @@ use proto::instar::kv::KeyRange;
 use proto::instar::kv::auth_check::Right;
 use proto::mvccpb::KeyValue;
 use proto::{etcdserverpb as pb, prefix_end};
+use tokio::sync::Mutex;
 use tokio::sync::watch;
 
 use super::interruption;
@@ -181,7 +182,7 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
         let stream = self.service.backend.watches().open();
         stream.set_owner(self.caller.known_source().row(accounting::method_name(WATCH)));
         stream.create(&request);
-        Ok(LocalWatch { client: self, stream })
+        Ok(LocalWatch { client: self, stream, stored: Mutex::default() })
     }
 }
 
@@ -189,6 +190,8 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
 pub(crate) struct LocalWatch<'a, C> {
     client: &'a LocalClient<'a, C>,
     stream: WatchStream<'a>,
+    /// The rest of a large revision, and the revision of its header.
+    stored: Mutex<Option<(u64, StoredEvents)>>,
 }
 
 /// A batch of events and the revision of its header.
@@ -207,8 +210,25 @@ impl<C: WatchBackend> LocalWatch<'_, C> {
     }
 
     async fn receive(&self) -> Result<Option<ReceivedEvents>, Status> {
+        let mut stored = self.stored.lock().await;
         loop {
+            if let Some((revision, events)) = &mut *stored {
+                let part = events.next(&*self.client.service.backend).await;
+                match part.map_err(|error| Status::new(Code::Unavailable, error.to_string()))? {
+                    StoredPart::Events(events) => {
+                        return Ok(Some(ReceivedEvents {
+                            revision: *revision,
+                            events: events.into(),
+                        }));
+                    }
+                    StoredPart::End => *stored = None,
+                    StoredPart::Compacted(_) => return Ok(None),
+                }
+            }
             match self.stream.pop() {
+                Some(WatchMessage::Stored { revision, events, .. }) => {
+                    *stored = Some((revision as u64, *events));
+                }
                 None => self.stream.ready().await,
                 Some(WatchMessage::Events { revision, events, .. }) => {
                     return Ok(Some(ReceivedEvents { revision: revision as u64, events }));

@@ -14,7 +14,7 @@ use instar_runtime::{Admission, Route};
 use proto::etcdserverpb::CompactionRequest;
 
 use super::checks::{check_metadata, check_stream_metadata};
-use super::{mount, quota};
+use super::{mount, quota, write_reads};
 use crate::admission::{self, Rate};
 use crate::backend::{KvBackend, ProcedureBackend, ReadResponse, RequestError};
 use crate::context::Service;
@@ -139,6 +139,9 @@ pub(crate) async fn serve<C: KvBackend>(
     match admission.route {
         Route::Write => {
             let cost = admission::cost(service, caller, &request, admission).await?;
+            if write_reads::may_be_too_large(service, cost) {
+                Box::pin(write_reads::check(service, caller, &request)).await?;
+            }
             propose(service, caller, kind, request, message_bytes, cost, rate).await
         }
         Route::Read | Route::LocalRead => query(service, caller, request, admission).await,

@@ -26,3 +26,4 @@ mod tenant_status;
 pub(crate) mod tenants;
 mod waiting;
 pub(crate) mod watch;
+mod write_reads;

@@ -1,12 +1,12 @@
 //! The Watch service: many watchers multiplexed on one stream.
 
+mod large;
 mod rights;
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use futures_util::FutureExt;
 use instar_apply::WatchEvent;
 use instar_env::panics;
@@ -20,6 +20,7 @@ use proto::instar::kv::KeyRange;
 use proto::instar::kv::auth_check::Right;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
+use self::large::{LargeMessage, Source};
 use self::rights::WatcherRights;
 use super::live::{self, LiveQueries};
 use super::{interruption, mount};
@@ -36,6 +37,7 @@ use crate::grpc::status::{Code, Status};
 use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::{Frame, ResponseHeader, field_bytes, number_bytes, put_number, put_prefix};
 use crate::identity::{self, Caller};
+use crate::limits;
 
 /// The ID reported for a watcher that was not created (etcd's InvalidWatchID).
 const NO_WATCHER: i64 = -1;
@@ -121,7 +123,7 @@ async fn serve_requests<C: WatchBackend + ProcedureBackend>(
             stream.set_unread(unread_bytes(responses));
         }
         let sent = send_queued(service, &mut rights, stream, live, &mut previous_values, responses);
-        let last_event = match sent.await {
+        let last_event = match sent.await? {
             Ok(last_event) => last_event,
             Err(status) => return Ok(Err(status)),
         };
@@ -158,10 +160,12 @@ async fn send_queued<C: WatchBackend + ProcedureBackend>(
     live: &LiveQueries<'_, C>,
     previous_values: &mut PreviousValues,
     responses: &mut Responses<'_, '_>,
-) -> Result<Option<Arc<WatchEvent>>, Status> {
+) -> Result<Result<Option<Arc<WatchEvent>>, Status>, Disconnected> {
     let mut last_event = None;
     loop {
-        rights.check().await?;
+        if let Err(status) = rights.check().await {
+            return Ok(Err(status));
+        }
         let Some(message) = responses.has_room().then(|| stream.pop()).flatten() else { break };
         let mut previous = Vec::new();
         if let WatchMessage::Compacted { id, .. } = message {
@@ -170,20 +174,46 @@ async fn send_queued<C: WatchBackend + ProcedureBackend>(
         if let WatchMessage::Mounted { watcher, key } = &message {
             live.convert(*watcher, key.clone());
         }
+        let mut is_small = false;
         if let WatchMessage::Events { events, prev_kv, .. } = &message {
             last_event = events.last().cloned();
-            if *prev_kv {
-                previous =
-                    previous_values.of(events, |event| service.backend.previous(event)).await;
-                // A value on a damaged page must not look like one that never existed.
-                if let Some(error) = interruption::out_of_service(service).now_or_never() {
-                    return Err(error.into());
+            let bytes = events.iter().map(|event| event.encoded.len()).sum();
+            let room = limits::WATCH_SMALL_RESPONSE_BYTES.checked_sub(bytes);
+            is_small = room.is_some();
+            if let Some(room) = room.filter(|_| *prev_kv) {
+                let found =
+                    previous_values.of(events, room, |event| service.backend.previous(event));
+                (is_small, previous) = found.await.map_or((false, previous), |found| (true, found));
+                if let Err(status) = check_service(service) {
+                    return Ok(Err(status));
                 }
             }
         }
-        send(service, message, &previous, responses);
+        let (id, revision, source, prev_kv, fragment) = match message {
+            WatchMessage::Events { id, revision, events, prev_kv, fragment } if !is_small => {
+                (id, revision, Source::in_memory(events), prev_kv, fragment)
+            }
+            WatchMessage::Stored { id, revision, events, prev_kv, fragment } => {
+                (id, revision, Source::stored(*events), prev_kv, fragment)
+            }
+            message => {
+                send(service, message, &previous, responses);
+                continue;
+            }
+        };
+        let message = LargeMessage { service, stream, id, revision, prev_kv, fragment };
+        // Boxed, because it is rare and would enlarge every stream's future.
+        match Box::pin(message.send(source, rights, previous_values, responses)).await? {
+            Ok(last) => last_event = last.or(last_event),
+            Err(status) => return Ok(Err(status)),
+        }
     }
-    Ok(last_event)
+    Ok(Ok(last_event))
+}
+
+/// Call it after looking up previous values: one on a damaged page must not look like one that never existed.
+fn check_service<C: WatchBackend>(service: &Service<C>) -> Result<(), Status> {
+    interruption::out_of_service(service).now_or_never().map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Lets the hub send events without waking the stream's task.
@@ -233,7 +263,7 @@ impl<C: WatchBackend> Shortcut for Direct<C> {
         }
         let raft_term = self.backend.raft_term();
         let header = ResponseHeader { revision: *revision as u64, raft_term, ..self.header };
-        let frame = changes.response(&header, *id as u64, 0..events.len());
+        let frame = changes.response(&header, *id as u64);
         // After one panic on a connection, h2 panics for every user of that connection.
         let is_sent = panics::contained(|| self.sender.send(frame)) == Some(true);
         if is_sent {
@@ -251,28 +281,38 @@ struct PreviousValues {
 }
 
 impl PreviousValues {
-    /// Returns the KeyValue before each event, if any. Each may take a read, and one deletion
-    /// may have 100,000 events, so this yields regularly.
+    /// Returns the KeyValue before each event, or `None` once they exceed `room` bytes.
     async fn of(
         &mut self,
         events: &[Arc<WatchEvent>],
+        mut room: usize,
         previous: impl Fn(&WatchEvent) -> Option<Bytes>,
-    ) -> Vec<Option<Bytes>> {
+    ) -> Option<Vec<Option<Bytes>>> {
         let mut found = Vec::with_capacity(events.len());
         for event in events {
-            if event.is_create {
-                found.push(None);
-                continue;
-            }
-            if !event.has_cached_previous() {
-                self.looked_up += 1;
-                if self.looked_up.is_multiple_of(LOOKUPS_PER_YIELD) {
-                    tokio::task::yield_now().await;
-                }
-            }
-            found.push(previous(event));
+            let value = self.of_one(event, &previous).await;
+            room = room.checked_sub(value.as_ref().map_or(0, Bytes::len))?;
+            found.push(value);
         }
-        found
+        Some(found)
+    }
+
+    /// Each value may take a read, and one deletion may have 100,000 events, so this yields regularly.
+    async fn of_one(
+        &mut self,
+        event: &WatchEvent,
+        previous: impl Fn(&WatchEvent) -> Option<Bytes>,
+    ) -> Option<Bytes> {
+        if event.is_create {
+            return None;
+        }
+        if !event.has_cached_previous() {
+            self.looked_up += 1;
+            if self.looked_up.is_multiple_of(LOOKUPS_PER_YIELD) {
+                tokio::task::yield_now().await;
+            }
+        }
+        previous(event)
     }
 }
 
@@ -427,19 +467,29 @@ fn send<C: WatchBackend>(
         WatchMessage::Canceled { id: watch_id, revision, reason: cancel_reason } => {
             (revision, Response { watch_id, canceled: true, cancel_reason, ..Response::default() })
         }
-        WatchMessage::Mounted { .. } => return,
-        WatchMessage::Compacted { id: watch_id, compact_revision } => {
+        WatchMessage::Mounted { .. } | WatchMessage::Stored { .. } => return,
+        WatchMessage::Compacted { id: watch_id, compact_revision, reason } => {
             // The header has no revision, as in etcd.
-            (0, Response { watch_id, canceled: true, compact_revision, ..Response::default() })
+            let cancel_reason = reason.to_owned();
+            (
+                0,
+                Response {
+                    watch_id,
+                    canceled: true,
+                    compact_revision,
+                    cancel_reason,
+                    ..Response::default()
+                },
+            )
         }
         WatchMessage::Progress { id: watch_id, revision } => {
             (revision, Response { watch_id, ..Response::default() })
         }
-        WatchMessage::Events { id, revision, events, fragment, .. } => {
-            let max_bytes = if fragment { service.max_message_bytes() } else { usize::MAX };
+        WatchMessage::Events { id, revision, events, .. } => {
+            metrics().watches.events.inc_by(events.len() as u64);
             let changes = Changes { events: &events, previous };
-            let header = service.header(revision as u64);
-            return send_events(&header, id as u64, changes, max_bytes, responses);
+            return responses
+                .push_later(changes.response(&service.header(revision as u64), id as u64));
         }
     };
     responses.push_later(service.response(revision as u64, &response));
@@ -468,7 +518,7 @@ impl Changes<'_> {
         field_bytes(EVENTS, self.content_bytes(number))
     }
 
-    fn put(&self, number: usize, out: &mut BytesMut) {
+    fn put(&self, number: usize, out: &mut impl BufMut) {
         put_prefix(out, EVENTS, self.content_bytes(number));
         out.put_slice(&self.events[number].encoded);
         if let Some(previous) = self.previous(number) {
@@ -477,44 +527,14 @@ impl Changes<'_> {
         }
     }
 
-    /// A WatchResponse with a range of the events, marked as a fragment if more follow. Encoded by
-    /// hand in one pass, because this runs for every watcher.
-    fn response(&self, header: &ResponseHeader, watch_id: u64, numbers: Range<usize>) -> Frame {
-        let fragment = u64::from(numbers.end < self.events.len());
+    /// A WatchResponse. Encoded by hand in one pass, because this runs for every watcher.
+    fn response(&self, header: &ResponseHeader, watch_id: u64) -> Frame {
+        let numbers = 0..self.events.len();
         let events_bytes: usize = numbers.clone().map(|number| self.bytes(number)).sum();
-        let rest_bytes =
-            number_bytes(WATCH_ID, watch_id) + number_bytes(FRAGMENT, fragment) + events_bytes;
-        Frame::written(header, rest_bytes, |out| {
+        Frame::written(header, number_bytes(WATCH_ID, watch_id) + events_bytes, |out| {
             put_number(out, WATCH_ID, watch_id);
-            put_number(out, FRAGMENT, fragment);
             numbers.for_each(|number| self.put(number, out));
         })
-    }
-}
-
-/// Sends the events, in fragments if there are several and one response would reach `max_bytes`.
-fn send_events(
-    header: &ResponseHeader,
-    watch_id: u64,
-    changes: Changes<'_>,
-    max_bytes: usize,
-    responses: &mut Responses<'_, '_>,
-) {
-    let count = changes.events.len();
-    metrics().watches.events.inc_by(count as u64);
-    let overhead = header.bytes() + number_bytes(WATCH_ID, watch_id) + number_bytes(FRAGMENT, 1);
-    let mut end = 0;
-    while end < count {
-        let begin = end;
-        let mut bytes = overhead;
-        while end < count {
-            bytes += changes.bytes(end);
-            if end > begin && bytes >= max_bytes {
-                break;
-            }
-            end += 1;
-        }
-        responses.push_later(changes.response(header, watch_id, begin..end));
     }
 }
 
@@ -550,11 +570,11 @@ mod tests {
             // One message per event, as when single keys are deleted.
             for revision in 1..=EVENTS as i64 {
                 let event = [deleted(revision)];
-                let found = previous_values.of(&event, |event| {
+                let found = previous_values.of(&event, 100, |event| {
                     looked_up.set(looked_up.get() + 1);
                     Some(event.revision.to_string().into())
                 });
-                assert_eq!(found.await, [Some(Bytes::from(revision.to_string()))]);
+                assert_eq!(found.await, Some(vec![Some(Bytes::from(revision.to_string()))]));
             }
         };
         tokio::join!(looking_up, others);
@@ -568,20 +588,12 @@ mod tests {
         let previous = [None, Some(Bytes::from(row.encode_to_vec()))];
         let changes = Changes { events: &events, previous: &previous };
         let header = ResponseHeader { cluster_id: 1, member_id: 2, revision: 300, raft_term: 0 };
-        let decoded = |watch_id, numbers| {
-            let frame = changes.response(&header, watch_id, numbers);
-            let message = &frame.head[FRAME_PREFIX_BYTES..];
-            let decoded = pb::WatchResponse::decode(message).expect("a response");
-            assert_eq!(decoded.encode_to_vec(), message);
-            decoded
-        };
-        let first = decoded(0, 0..1);
-        assert_eq!((first.watch_id, first.fragment, first.events.len()), (0, true, 1));
-        assert_eq!(first.header.expect("a header").revision, 300);
-        assert_eq!(first.events[0].prev_kv, None);
-        let second = decoded(-7i64 as u64, 1..2);
-        assert_eq!((second.watch_id, second.fragment, second.events.len()), (-7, false, 1));
-        assert_eq!(second.events[0].prev_kv.as_ref(), Some(&row));
-        assert_eq!(decoded(1 << 40, 0..2).events.len(), 2);
+        let frame = changes.response(&header, -7i64 as u64);
+        let message = &frame.head[FRAME_PREFIX_BYTES..];
+        let decoded = pb::WatchResponse::decode(message).expect("a response");
+        assert_eq!(decoded.encode_to_vec(), message);
+        assert_eq!((decoded.watch_id, decoded.header.expect("a header").revision), (-7, 300));
+        let previous = Vec::from_iter(decoded.events.into_iter().map(|event| event.prev_kv));
+        assert_eq!(previous, [None, Some(row)]);
     }
 }

@@ -77,9 +77,11 @@ pub(super) struct FakeScheduler(Arc<Scheduler>, Arc<instar_raft::MemberStatus>);
 impl Default for FakeScheduler {
     fn default() -> FakeScheduler {
         let status = Arc::new(instar_raft::MemberStatus::new(0));
-        let (budget, timeout) =
-            (crate::limits::IN_FLIGHT_BYTES, std::time::Duration::from_secs(60));
-        FakeScheduler(Scheduler::new(2, budget, timeout, &[], status.clone()), status)
+        let timeout = std::time::Duration::from_secs(60);
+        FakeScheduler(
+            Scheduler::new(2, &instar_config::Caches::default(), timeout, &[], status.clone()),
+            status,
+        )
     }
 }
 
@@ -243,6 +245,10 @@ impl StatusBackend for Fake {
 }
 
 impl MetricsBackend for Fake {
+    fn memory_limit_bytes(&self) -> Option<u64> {
+        None
+    }
+
     fn disk(&self) -> instar_metrics::DiskGauges {
         Default::default()
     }
@@ -444,6 +450,20 @@ impl AuthBackend for Fake {
 
     fn check_auth_survives_rollback(&self) -> Result<(), RequestError> {
         Ok(())
+    }
+}
+
+impl instar_node::watch::PastEvents for Fake {
+    async fn page(&self, _: Bytes) -> Result<Option<Bytes>, instar_node::watch::ReadError> {
+        Err(instar_node::watch::ReadError("the fake has no history".to_owned()))
+    }
+
+    async fn part<V>(
+        &self,
+        _: instar_node::watch::RowSpan,
+        _: V,
+    ) -> Result<(V, instar_node::watch::PartEnd), instar_node::watch::ReadError> {
+        Err(instar_node::watch::ReadError("the fake has no history".to_owned()))
     }
 }
 

@@ -16,6 +16,8 @@ use prost::encoding::{
 };
 use proto::mvccpb::KeyValue;
 
+use crate::fields::Fields;
+
 /// The length of a revision key. A tombstone's key is one byte longer.
 pub const REVISION_KEY_BYTES: usize = 17;
 /// The first bytes of an `mvccpb.Event`: its type (omitted for a put) and the tag of `kv`.
@@ -88,6 +90,11 @@ impl WatchEvent {
         let is_create = !is_delete && create_revision == mod_revision;
         let previous = Mutex::default();
         Some(WatchEvent { revision, key, is_delete, is_create, encoded, previous })
+    }
+
+    /// The key of the event that a row of the `key` table would make.
+    pub fn key_of(row: &[u8]) -> &[u8] {
+        Fields(row).filter(|(number, _)| *number == KEY).last().map_or(&[], |(_, key)| key)
     }
 
     pub fn key(&self) -> &[u8] {

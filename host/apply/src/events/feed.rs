@@ -19,6 +19,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use bytes::Bytes;
 use instar_env::tunable;
 use instar_runtime::Outcome;
 use instar_storage::{Overlay, TableId, Tables};
@@ -211,22 +212,30 @@ impl EventFeed {
         // Without a key table, the watchers' storage read reports the error.
         let keys = keys?;
         let mut events = Vec::new();
-        let mut before: &[u8] = &[];
-        let rows = outcomes.iter().flat_map(|outcome| &outcome.events);
-        for row in rows.filter(|row| row.table == keys) {
+        let mut before = Bytes::new();
+        let mut deleted_bytes = 0;
+        for row_key in outcomes.iter().flat_map(|outcome| outcome.events.keys_in(keys)) {
             // Watchers get each row once and in order. If the machine lists rows otherwise, fall
             // back to storage.
-            if row.key[..] <= *before {
+            if row_key <= before {
                 return None;
             }
-            before = &row.key;
             let mut event = None;
-            let found = overlay.get(row.table, &row.key, &mut |value| {
-                event = WatchEvent::from_row(&row.key, value);
+            let found = overlay.get(keys, &row_key, &mut |value| {
+                event = WatchEvent::from_row(&row_key, value);
             });
             // On a malformed row too, fall back to storage, which reports the error.
             found.ok()?;
-            events.push(Arc::new(event?));
+            let event = event?;
+            // Requests bound the size of the puts, but not that of the deletions.
+            if event.is_delete {
+                deleted_bytes += limits::WATCH_EVENT_OVERHEAD_BYTES + event.bytes();
+                if deleted_bytes > limits::WATCH_FEED_DELETED_BYTES {
+                    return None;
+                }
+            }
+            events.push(Arc::new(event));
+            before = row_key;
         }
         Some(events)
     }
@@ -259,7 +268,6 @@ impl EventFeed {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use futures_util::FutureExt;
     use instar_runtime::RowRef;
     use instar_storage::{State, TableKind, TableSpec, files};
@@ -354,7 +362,7 @@ mod tests {
         assert_eq!(keys, Some(KEY));
 
         let mut overlay = Overlay::new(view);
-        let mut events = Vec::new();
+        let mut events = instar_runtime::Events::default();
         // A lease row is not a watch event, even if it parses as one.
         for (table, revision, key) in [(LEASE, 7, "lease"), (KEY, 8, "a"), (KEY, 9, "b")] {
             let mut row_key = i64::to_be_bytes(revision).to_vec();

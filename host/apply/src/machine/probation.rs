@@ -137,15 +137,19 @@ pub fn invalid_write(
     (before, revision): (u64, u64),
 ) -> Result<Option<Fault>, StorageError> {
     let known = || machine.tables.iter().filter(|table| state_rows::is_known(table));
-    for row @ (table, key, _) in overlay.puts_since(since) {
-        if let Some(table) = known().find(|known| known.id == table)
-            && let Err(fault) = state_rows::check_in(overlay, row, revision.max(1))?
+    let mut invalid = None;
+    overlay.visit_puts_since(since, |table, key, value| {
+        if invalid.is_none()
+            && let Some(spec) = known().find(|known| known.id == table)
+            && let Err(fault) = state_rows::check_in(overlay, (table, key, value), revision.max(1))?
         {
-            let row = readable::row_key(&table.name, key);
-            return Ok(Some(Fault::invalid_row(format!(
-                "it wrote an invalid row, {row}: {fault}"
-            ))));
+            let row = readable::row_key(&spec.name, key);
+            invalid = Some(Fault::invalid_row(format!("it wrote an invalid row, {row}: {fault}")));
         }
+        Ok(())
+    })?;
+    if invalid.is_some() {
+        return Ok(invalid);
     }
     // The next machine would return the lower revision, which is a fault on every entry.
     if revision > before && known().next().is_some() && !state_rows::reach(overlay, revision)? {

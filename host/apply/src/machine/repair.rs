@@ -99,7 +99,7 @@ pub(crate) fn execute(
             // Taking the writes of an overlay consumes it.
             let mut again = Overlay::new(view.clone());
             correct(context.machine, &mut again, &repair.rows)?;
-            derived = rebuild(context.machine, &view.with_writes(&again.into_writes()))?;
+            derived = rebuild(context.machine, &*view.with_writes(&again.into_writes())?)?;
         }
         if repair.rollback_index != 0 {
             let slots = pb::Slots { unchecked_rollback: 0, ..context.slots.clone() };

@@ -180,7 +180,7 @@ impl ShadowSlot {
         Ok(ShadowRun { shadows: self.clone(), shared, started: Instant::now() })
     }
 
-    /// Counts a batch that involves modules as skipped by the run in progress, if any.
+    /// Counts a batch that involves modules, or is very large, as skipped by the run in progress, if any.
     pub(crate) fn skip(&self, entries: usize) {
         if let Some(tap) = &*self.tap.load() {
             tap.shared.skip(entries);

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use instar_runtime::{Applied, Description, Outcome, RowRef};
-use instar_storage::{TableId, Tables, View, Writes};
+use instar_runtime::{Applied, Description, Events, Outcome, RowRef};
+use instar_storage::{StorageError, TableId, Tables, View, Writes};
 use prost::Message;
 use proto::instar::kv::request::Kind;
 use proto::instar::{kv, v1 as pb};
@@ -138,9 +138,9 @@ pub fn parts(
     parts
 }
 
-fn events(machine: &Description, events: &[RowRef]) -> String {
+fn events(machine: &Description, events: &Events) -> String {
     let described =
-        |event: &RowRef| readable::row_key(&table_name(machine, event.table), &event.key);
+        |event: RowRef| readable::row_key(&table_name(machine, event.table), &event.key);
     let first: Vec<String> = events.iter().take(DESCRIBED_EVENTS).map(described).collect();
     match events.len() {
         0 => "none".to_owned(),
@@ -149,7 +149,17 @@ fn events(machine: &Description, events: &[RowRef]) -> String {
     }
 }
 
-type Rows<'a> = BTreeMap<(TableId, &'a Bytes), Option<&'a Bytes>>;
+type Rows = BTreeMap<(TableId, Bytes), Option<Bytes>>;
+
+fn rows_of(writes: &Writes) -> Result<Rows, StorageError> {
+    let mut rows = Rows::new();
+    for table in writes.tables() {
+        writes.visit(table, |key, value| {
+            rows.insert((table, Bytes::copy_from_slice(key)), value.map(Bytes::copy_from_slice));
+        })?;
+    }
+    Ok(rows)
+}
 
 /// Describes the rows that end up different, for each side. Rewriting an unchanged value is not a
 /// difference.
@@ -159,17 +169,19 @@ fn differing_rows(
     active: &Writes,
     shadow: &Writes,
 ) -> (String, String) {
-    let active: Rows = active.rows().map(|(table, key, value)| ((table, key), value)).collect();
-    let shadow: Rows = shadow.rows().map(|(table, key, value)| ((table, key), value)).collect();
+    let (active, shadow) = match (rows_of(active), rows_of(shadow)) {
+        (Ok(active), Ok(shadow)) => (active, shadow),
+        (Err(error), _) | (_, Err(error)) => return ("not compared".to_owned(), error.to_string()),
+    };
     let mut sides = (String::new(), String::new());
     let keys = active.keys().chain(shadow.keys().filter(|key| !active.contains_key(*key)));
     for row in keys {
         if sides.0.len().min(sides.1.len()) > limits::SHADOW_DIFFERENCE_BYTES {
             break;
         }
-        let &(table, key) = row;
+        let (table, key) = (row.0, &row.1);
         let side = |rows: &Rows| match rows.get(row) {
-            Some(value) => value.cloned(),
+            Some(value) => value.clone(),
             None => before(view, table, key),
         };
         let (active, shadow) = (side(&active), side(&shadow));

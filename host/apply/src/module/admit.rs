@@ -7,8 +7,9 @@ use instar_runtime::{Hook, LocalFailure, Operation, Rejection};
 
 use super::active::{ActiveModule, ActiveModules};
 use super::entry::{EntryContext, Stop, check_bytes, check_count};
-use super::kv_access::{self, Effects, Requested, effects, touched};
+use super::kv_access::{self, Effects, Requested, effects};
 use super::reader::ReadMode;
+use super::touched::Touched;
 use crate::command::{INVALID_ARGUMENT, reject};
 use crate::limits::{MODULE_EVENT_BYTES, MODULE_EVENTS};
 
@@ -91,29 +92,29 @@ fn ask_about<'a>(
 pub(super) fn revoked_keys(
     entry: &EntryContext<'_, '_>,
     author: Option<&str>,
-) -> Result<Vec<Bytes>, Stop> {
+) -> Result<Touched, Stop> {
     let modules: Vec<_> = admitting(entry.modules, author).collect();
     if modules.is_empty() || !entry.rules().admits_revocations {
-        return Ok(Vec::new());
+        return Ok(Touched::default());
     }
     let outcome = entry.draft.steps.last().ok_or(LocalFailure::Broken)?;
-    let keys = touched(entry.draft.tables()?, outcome)?.into_keys();
-    Ok(keys.filter(|key| modules.iter().any(|it| it.covers(key))).collect())
+    let keys = Touched::of(entry.draft.tables()?, outcome)?;
+    Ok(keys.filtered(|key| modules.iter().any(|it| it.covers(key))))
 }
 
 /// Shows each key as the delete of a range: like a range delete, a revocation removes keys that the
 /// client has not named. A lease can have any number of keys, so they come in pages.
 pub(super) fn revocation(
     entry: &mut EntryContext<'_, '_>,
-    keys: &[Bytes],
+    keys: &Touched,
     author: Option<&str>,
 ) -> Result<(), Stop> {
     for module in admitting(entry.modules, author) {
-        let mut visible = keys.iter().filter(|key| module.covers(key)).peekable();
+        let mut visible = keys.keys().filter(|key| module.covers(key)).peekable();
         let mut page = Vec::new();
         let mut bytes = 0;
         while let Some(key) = visible.next() {
-            let range_end = Some([key, &[0][..]].concat().into());
+            let range_end = Some([&key[..], &[0]].concat().into());
             page.push(Operation::Delete { key: key.clone(), range_end });
             bytes += 2 * key.len();
             let is_last = visible.peek().is_none();

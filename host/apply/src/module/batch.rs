@@ -64,7 +64,9 @@ pub(crate) fn execute(
         fuel_used += executed.outcome.module_fuel;
         outcomes.push(executed.outcome);
         has_changed_modules = executed.has_changed_modules;
-        if is_alone || has_changed_modules || fuel_used >= MODULE_BATCH_FUEL {
+        // The overlay keeps a part of each entry in memory until the batch ends, to be able to undo it.
+        let is_full = fuel_used >= MODULE_BATCH_FUEL || draft.tables()?.has_spilled();
+        if is_alone || has_changed_modules || is_full {
             break;
         }
     }

@@ -4,7 +4,6 @@
 //! values are read page by page, once for all modules.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,8 +11,8 @@ use instar_runtime::{KeyValue, LocalFailure, QueryError, Read, StateReader, Touc
 
 use super::active::ActiveModule;
 use super::entry::{EntryContext, Stop, check_bytes, check_count};
-use super::kv_access::{Touched, touched};
 use super::reader::{MachineReader, ReadMode};
+use super::touched::Touched;
 use crate::limits::{MODULE_EVENT_BYTES, MODULE_FUEL};
 
 /// The changes to keys that reacting modules cover.
@@ -44,15 +43,15 @@ pub(super) fn of_last_step(entry: &EntryContext<'_, '_>, revision: u64) -> Resul
         return Ok(Changed::Nothing);
     }
     let outcome = entry.draft.steps.last().ok_or(LocalFailure::Broken)?;
-    let mut keys = touched(entry.draft.tables()?, outcome)?;
+    let keys = Touched::of(entry.draft.tables()?, outcome)?;
     let rules = entry.rules();
-    let trusts_versions = !rules.reads_committed_state && keys.len() == outcome.events.len();
-    keys.retain(|key, _| modules.reacting().any(|it| it.covers(key)));
+    let trusts_versions = !rules.reads_committed_state && keys.count() == outcome.events.len();
+    let keys = keys.filtered(|key| modules.reacting().any(|it| it.covers(key)));
     let changes = Changes { keys: Arc::new(keys), revision, trusts_versions };
     let Some(pages) = rules.reaction_pages else {
         return Ok(Changed::of_only_page(changes.only_page(entry)?));
     };
-    if changes.keys.len() <= pages.keys {
+    if changes.keys.count() <= pages.keys {
         let page = changes.page(entry, b"", pages.keys)?;
         if page.next.is_none() {
             return Ok(Changed::of_only_page(page));
@@ -80,14 +79,13 @@ impl Changes {
         let mut reader = self.reader(entry)?;
         let mut events = BTreeMap::new();
         let mut bytes = 0;
-        for (key, current) in self.keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded))
-        {
-            let event = self.event(&mut *reader, key, current.as_ref())?;
+        for (key, current) in self.keys.changes_from(from) {
+            let event = self.event(&mut *reader, &key, current)?;
             bytes += event_bytes(&event);
             if events.len() == limit || (bytes > MODULE_EVENT_BYTES && !events.is_empty()) {
-                return Ok(Page { events: Arc::new(events), next: Some(key.clone()) });
+                return Ok(Page { events: Arc::new(events), next: Some(key) });
             }
-            events.insert(key.clone(), event);
+            events.insert(key, event);
         }
         Ok(Page { events: Arc::new(events), next: None })
     }
@@ -95,15 +93,15 @@ impl Changes {
     /// All changes, in an environment without pages. It rejects the request at the first change
     /// that does not fit, so a fault in reading a later one is not part of the result.
     fn only_page(&self, entry: &EntryContext<'_, '_>) -> Result<Page, Stop> {
-        check_count(self.keys.len())?;
+        check_count(self.keys.count())?;
         let mut reader = self.reader(entry)?;
         let mut events = BTreeMap::new();
         let mut bytes = 0;
-        for (key, current) in self.keys.iter() {
-            let event = self.event(&mut *reader, key, current.as_ref())?;
+        for (key, current) in self.keys.changes_from(&[]) {
+            let event = self.event(&mut *reader, &key, current)?;
             bytes += event_bytes(&event);
             check_bytes(bytes)?;
-            events.insert(key.clone(), event);
+            events.insert(key, event);
         }
         Ok(Page { events: Arc::new(events), next: None })
     }

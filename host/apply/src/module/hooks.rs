@@ -39,7 +39,7 @@ pub(super) fn apply_request(
     // Only the machine knows which keys a revocation deletes, and whether the client is permitted to revoke.
     if let Effects::OfLeases { is_expiry: false } = effects {
         let keys = admit::revoked_keys(entry, author)?;
-        if !keys.is_empty() {
+        if keys.count() > 0 {
             entry.draft.roll_back(before)?;
             admit::revocation(entry, &keys, author)?;
             body = entry.run_machine(request.clone())?;

@@ -4,23 +4,18 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use instar_runtime::{KeyValue, Operation, Outcome, Written};
-use instar_storage::{Overlay, StorageError, Tables};
+use instar_runtime::{KeyValue, Operation, Written};
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest};
 use proto::instar::kv;
 use proto::instar::kv::request::Kind;
 
-use crate::events::event::REVISION_KEY_BYTES;
-use crate::events::feed::KEYS;
 use crate::internal_request::internal_request;
 
 /// etcd's range end for "all following keys". It is also the smallest possible key.
 pub(super) const NO_END: &[u8] = &[0];
 
-/// Changed keys with their new state, or `None` for deleted ones.
-pub type Touched = BTreeMap<Bytes, Option<KeyValue>>;
 /// A module's writes, as in [`Written::keys`].
 pub type KeyWrites = BTreeMap<Bytes, Option<(Bytes, i64)>>;
 
@@ -212,20 +207,4 @@ pub fn touches(operation: &Operation, prefix: &[u8]) -> bool {
             !starts_after && (end.is_empty() || (**end > *prefix && end > key))
         }
     }
-}
-
-/// The keys that an outcome changed. Its writes are in `overlay`.
-pub fn touched(overlay: &Overlay, outcome: &Outcome) -> Result<Touched, StorageError> {
-    let mut touched = BTreeMap::new();
-    let Some(keys) = overlay.base().table_named(KEYS) else { return Ok(touched) };
-    for row in outcome.events.iter().filter(|row| row.table == keys) {
-        let mut decoded = Ok(proto::mvccpb::KeyValue::default());
-        overlay.get(row.table, &row.key, &mut |value| {
-            decoded = proto::mvccpb::KeyValue::decode(value);
-        })?;
-        let kv = decoded.map_err(|error| StorageError::corrupt("the machine's keys", error))?;
-        let is_delete = row.key.len() > REVISION_KEY_BYTES;
-        touched.insert(kv.key.clone(), if is_delete { None } else { Some(key_value(kv)) });
-    }
-    Ok(touched)
 }

@@ -44,6 +44,7 @@ pub(crate) mod settings;
 pub(crate) mod target;
 pub(crate) mod tenant_rows;
 pub mod timers;
+mod touched;
 pub(crate) mod validation;
 mod versions;
 pub(crate) mod wait;

@@ -16,9 +16,10 @@ use super::active::ActiveModule;
 use super::changes::{Changed, Changes, Page};
 use super::draft::Checkpoint;
 use super::entry::{EntryContext, Stop};
-use super::kv_access::{self, KeyWrites, Touched, touched};
+use super::kv_access::{self, KeyWrites};
 use super::leases::{self, Writer};
 use super::reader::{BeforePage, ReadMode};
+use super::touched::Touched;
 use crate::limits::{ENTRY_WRITE_BYTES, MODULE_REACTION_BYTES};
 
 /// The keys and values that all modules write for one request. The machine applies them in one entry,
@@ -83,7 +84,7 @@ impl<'a> Reactions<'a> {
                         log_missed_reaction(&it);
                         let reacting = entry.modules.reacting();
                         for module in
-                            reacting.filter(|it| changes.keys.keys().any(|key| it.covers(key)))
+                            reacting.filter(|it| changes.keys.keys().any(|key| it.covers(&key)))
                         {
                             entry.miss_reaction(module, reactions.revision);
                         }
@@ -120,7 +121,7 @@ impl<'a> Reactions<'a> {
             self.all
                 .iter()
                 .flat_map(|it| it.keys.keys())
-                .all(|key| !changes.keys.contains_key(key)),
+                .all(|key| changes.keys.get(key).is_none()),
             "no reaction writes a key that the request changes"
         );
         Ok(())
@@ -303,7 +304,7 @@ impl Reaction<'_> {
             // The module cannot know the keys of other pages, so writing one is not its fault.
             match changes.and_then(|changes| changes.get(&key)) {
                 None => drop(keys.insert(key, value)),
-                Some(current) if is_same(value.as_ref(), current.as_ref()) => {}
+                Some(current) if is_same(value.as_ref(), current) => {}
                 Some(_) => lost = Some(key),
             }
         }
@@ -377,8 +378,8 @@ fn apply_with<'a>(
 /// Logs the puts that the machine skipped, because their lease ended in this very entry.
 fn log_dropped_puts(entry: &EntryContext<'_, '_>, added: &Written) -> Result<(), Stop> {
     let outcome = entry.draft.steps.last().ok_or(LocalFailure::Broken)?;
-    let written = touched(entry.draft.tables()?, outcome)?;
-    let is_written = |key: &Bytes| written.get(key).is_some_and(Option::is_some);
+    let written = Touched::of(entry.draft.tables()?, outcome)?;
+    let is_written = |key: &Bytes| written.get(key).flatten().is_some();
     let mut dropped = added.keys.iter().filter_map(|(key, put)| Some((key, put.as_ref()?.1)));
     if let Some((key, lease)) = dropped.find(|(key, lease)| *lease != 0 && !is_written(key)) {
         tracing::warn!(

@@ -19,7 +19,8 @@ use proto::instar::kv::auth_check::Right;
 use proto::instar::kv::request::Kind;
 
 use super::commands::wall_clock_ms;
-use super::kv_access::{KeyWrites, NO_END, Touched, key_value};
+use super::kv_access::{KeyWrites, NO_END, key_value};
+use super::touched::Touched;
 use crate::command::{FAILED_PRECONDITION, NOT_FOUND, reject};
 use crate::internal_request::internal_request;
 
@@ -234,12 +235,11 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
         let mut used = 0;
         let mut restored = 0;
         let mut bytes = 0;
-        let undone = (Bound::Included(read.start.max(&page.from[..])), Bound::Unbounded);
-        for (key, _) in page.changes.range::<[u8], _>(undone) {
+        for (key, _) in page.changes.changes_from(read.start.max(&page.from[..])) {
             if restored == read.limit || !RangeBounds::<[u8]>::contains(&bounds(read), &key[..]) {
                 break;
             }
-            let one = Read { start: key, end: None, limit: 1, ..read };
+            let one = Read { start: &key, end: None, limit: 1, ..read };
             let mut previous = self.fetch_at(page.revision, one, u64::MAX)?.0;
             used += charge(&previous);
             let previous = previous.pop();
@@ -258,7 +258,7 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
             put += u32::from(value.is_some());
             used += PER_ROW_READ;
             let unwritten = |(value, lease)| KeyValue::unwritten(key.clone(), value, lease);
-            replaced.insert(key, value.clone().map(unwritten));
+            replaced.insert(key.clone(), value.clone().map(unwritten));
         }
         let limit = read.limit.saturating_add(replaced.len() as u32);
         let mut found = if read.end.is_none() && !replaced.is_empty() {

@@ -150,9 +150,10 @@ impl Waiters {
     }
 
     /// The keys of the host table's rows among a batch's writes.
-    pub(crate) fn rows_of(writes: &Writes) -> Vec<Bytes> {
-        let own = writes.rows().filter(|(table, ..)| *table == HOST_TABLE);
-        own.map(|(_, key, _)| key.clone()).collect()
+    pub(crate) fn rows_of(writes: &Writes) -> Result<Vec<Bytes>, StorageError> {
+        let mut rows = Vec::new();
+        writes.visit(HOST_TABLE, |key, _| rows.push(Bytes::copy_from_slice(key)))?;
+        Ok(rows)
     }
 
     /// Wakes the subscriptions to a batch's changes. `view` has committed the batch.
@@ -193,7 +194,7 @@ fn read_keys(
     mut visit: impl FnMut(&[u8]),
 ) -> Result<bool, StorageError> {
     let keys = view.table_named(KEYS);
-    let events = outcomes.iter().flat_map(|outcome| &outcome.events);
+    let events = outcomes.iter().flat_map(|outcome| outcome.events.iter());
     let mut events = events.filter(|event| Some(event.table) == keys);
     for event in events.by_ref().take(MODULE_EVENTS) {
         view.get(event.table, &event.key, &mut |value| {

@@ -34,8 +34,11 @@ impl Observer for Proposer {
             let is_deferred = deferred_reads::has_any(outcome);
             let body = outcome.response.clone().ok().map(|body| {
                 if is_deferred {
-                    complete_response(&body, &mut |query| Ok(reader.query(view, query)?.body))
-                        .expect("the reads succeed")
+                    let claim = instar_runtime::ResponseMemory::new(1 << 30).claim();
+                    complete_response(&body, &claim, &mut |query| {
+                        Ok(reader.query(view, query)?.body)
+                    })
+                    .expect("the reads succeed")
                 } else {
                     body
                 }

@@ -71,6 +71,29 @@ impl Caches {
         let part = usize::try_from(part).unwrap_or(usize::MAX);
         part.clamp(limits::MIN_IN_FLIGHT_BYTES, limits::IN_FLIGHT_BYTES)
     }
+
+    /// The member's memory limit, or else the host's memory, if the system shows it.
+    pub fn memory_bytes(&self) -> Option<u64> {
+        self.memory_limit_bytes.or_else(|| system_bytes("/proc/meminfo", "MemTotal:"))
+    }
+
+    /// The memory that large responses share.
+    pub fn response_bytes(&self) -> usize {
+        let part = self.memory_bytes().unwrap_or(u64::MAX) / limits::IN_FLIGHT_MEMORY_DIVISOR;
+        usize::try_from(part).unwrap_or(usize::MAX / 4)
+    }
+
+    /// The anonymous memory of this process, which the kernel cannot take back.
+    pub fn used_bytes() -> Option<u64> {
+        system_bytes("/proc/self/status", "RssAnon:")
+    }
+}
+
+/// Reads a line such as `MemTotal:  16384 kB`.
+fn system_bytes(path: &str, name: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(path).ok()?;
+    let value = text.lines().find_map(|line| line.strip_prefix(name))?;
+    Some(value.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
 /// `given` is the flag's value. 0 selects the lowest limit of this process's control group and its

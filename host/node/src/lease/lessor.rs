@@ -64,8 +64,8 @@ pub struct LessorLinks {
 impl Observer for Lessor {
     fn applied(&self, view: &Arc<View>, outcomes: &[Outcome]) {
         let Some(tables) = self.tables else { return };
-        let changes = outcomes.iter().flat_map(|outcome| &outcome.events);
-        let mut changes = changes.filter(|event| event.table == tables.leases).peekable();
+        let changes = outcomes.iter().flat_map(|outcome| outcome.events.keys_in(tables.leases));
+        let mut changes = changes.peekable();
         if changes.peek().is_none() {
             return;
         }
@@ -73,8 +73,8 @@ impl Observer for Lessor {
         let Some(timers) = timers.as_mut() else { return };
         let now = self.now();
         for change in changes {
-            let id = change.key.as_ref().try_into().map(i64::from_be_bytes);
-            match (tables.get(view, &change.key), id) {
+            let id = change.as_ref().try_into().map(i64::from_be_bytes);
+            match (tables.get(view, &change), id) {
                 (Ok(Some(row)), _) => timers.written(&row, now),
                 (Ok(None), Ok(id)) => timers.removed(id),
                 (Ok(None), Err(_)) => {}

@@ -65,6 +65,11 @@ pub fn hold_until_sent(body: Bytes, guard: impl Send + 'static) -> Bytes {
     Bytes::from_owner(Guarded { body, _guard: guard })
 }
 
+/// Keeps as much of `claim` as a complete response needs, until that has been sent or dropped.
+pub fn with_claim(body: Bytes, claim: Arc<instar_runtime::Claim>) -> Bytes {
+    if claim.shrink_to(body.len()) { hold_until_sent(body, claim) } else { body }
+}
+
 struct Guarded<G> {
     body: Bytes,
     _guard: G,

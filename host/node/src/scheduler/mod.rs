@@ -21,8 +21,8 @@
 //! - The scheduler only delays requests. It runs none, and nothing replicated depends on it.
 //! - A request is delayed only to protect other requests. A [`Connection`] that reads its responses slowly delays
 //!   only its own reads, and the gates for writes admit more while the cluster has spare capacity (`write_window`).
-//! - A request is refused only if its queue is full, or if it is a write that waits until the
-//!   request timeout. In both cases it has had no effect.
+//! - A request is refused only if its queue is full, if it is a write that waits until the
+//!   request timeout, or if the member has no memory for its response. It has then had no effect.
 //! - Dropping the future of a waiting request removes it from its queue.
 //! - A [`Slot`] is the one record of a request's client, queue time and cost.
 
@@ -46,16 +46,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use instar_config::ClientLimit;
+use instar_config::{Caches, ClientLimit};
 use instar_env::tunable;
 use instar_metrics::{QueueMetrics, metrics};
 use instar_raft::MemberStatus;
+use instar_runtime::{Claim, ResponseMemory, Shortage};
 use tokio::time::Instant;
 
 pub use self::allowance::{Allowance, Permit};
 use self::client::Users;
 pub use self::client::{Client, ClientId};
-pub use self::connection::{Connection, Reservation, hold_until_sent};
+pub use self::connection::{Connection, Reservation, hold_until_sent, with_claim};
 use self::fair_queue::Limits;
 use self::gate::Gate;
 pub use self::gate::Slot;
@@ -73,6 +74,7 @@ use crate::limits;
 pub struct Scheduler {
     /// The limits of the gate for large reads. The gate for huge reads has the same limits, counted separately.
     large_read_limits: Limits,
+    response_memory: Arc<ResponseMemory>,
     request_timeout: Duration,
     status: Arc<MemberStatus>,
     users: Users,
@@ -95,15 +97,15 @@ pub struct Scheduler {
 }
 
 impl Scheduler {
-    /// `responses_bytes` is the budget for the responses of large reads. `request_timeout` limits
-    /// how long a write waits.
+    /// `request_timeout` limits how long a write waits.
     pub fn new(
         cores: usize,
-        responses_bytes: usize,
+        caches: &Caches,
         request_timeout: Duration,
         limits: &[ClientLimit],
         status: Arc<MemberStatus>,
     ) -> Arc<Scheduler> {
+        let responses_bytes = caches.in_flight_bytes();
         let queue = |class, queue| metrics().scheduler.queue(class, queue);
         let gate = |name, limits| Gate::new(limits, 0, queue("large", name));
         let writes = tunable!(limits::SMALL_WRITES_SHARE_BYTES);
@@ -122,6 +124,7 @@ impl Scheduler {
         let hashers = (cores / 2).max(1);
         Arc::new(Scheduler {
             large_read_limits,
+            response_memory: ResponseMemory::new(caches.response_bytes()),
             request_timeout,
             status,
             users: Users::new(limits),
@@ -157,6 +160,31 @@ impl Scheduler {
     pub fn read_threads(&self) -> usize {
         let large = self.large_read_limits;
         2 * large.capacity + large.share
+    }
+
+    pub fn response_memory(&self) -> &Arc<ResponseMemory> {
+        &self.response_memory
+    }
+
+    /// Waits until a response that has run short of memory can be built again.
+    ///
+    /// # Errors
+    /// The response is too large, or no client has taken its response for the request timeout.
+    pub async fn wait_for_memory(&self, claim: &Claim, shortage: Shortage) -> Result<(), Refused> {
+        let Shortage::Taken { wanted_bytes } = shortage else {
+            return Err(Refused::TooLarge { largest_bytes: self.response_memory.largest_bytes() });
+        };
+        let (mut finished, mut since) = (self.response_memory.finished_responses(), Instant::now());
+        while !claim.try_reserve(wanted_bytes) {
+            let now_finished = self.response_memory.finished_responses();
+            if std::mem::replace(&mut finished, now_finished) != now_finished {
+                since = Instant::now();
+            } else if since.elapsed() > self.request_timeout {
+                return Err(Refused::NoMemory);
+            }
+            tokio::time::sleep(limits::RESPONSE_MEMORY_POLL).await;
+        }
+        Ok(())
     }
 
     /// The reads that wait to start.

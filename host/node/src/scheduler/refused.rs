@@ -7,4 +7,8 @@ pub enum Refused {
     QueueFull,
     /// It is a write, and has waited until the request timeout.
     TimedOut,
+    /// Its response would be larger than any that this member builds.
+    TooLarge { largest_bytes: usize },
+    /// Other responses hold the memory that its response needs.
+    NoMemory,
 }

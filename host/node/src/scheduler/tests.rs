@@ -13,7 +13,7 @@ const LARGE_PUT: Work = Work::Write { bytes: 1 << 20, cost: WriteCost::NONE };
 const SMALL_PUT: Work = Work::Write { bytes: 100, cost: WriteCost::NONE };
 
 fn scheduler(cores: usize) -> Arc<Scheduler> {
-    Scheduler::new(cores, limits::IN_FLIGHT_BYTES, TIMEOUT, &[], Arc::new(MemberStatus::new(0)))
+    Scheduler::new(cores, &Caches::default(), TIMEOUT, &[], Arc::new(MemberStatus::new(0)))
 }
 
 fn user(name: &str) -> Client {
@@ -101,13 +101,8 @@ async fn slot_of_a_request_that_is_dropped_before_it_wakes_goes_to_the_next() {
 async fn rate_limit_allows_a_burst_and_then_delays() {
     let limit =
         ClientLimit { subject: Subject::User("slow".into()), setting: ClientSetting::Rate(10) };
-    let scheduler = Scheduler::new(
-        1,
-        limits::IN_FLIGHT_BYTES,
-        TIMEOUT,
-        &[limit],
-        Arc::new(MemberStatus::new(0)),
-    );
+    let scheduler =
+        Scheduler::new(1, &Caches::default(), TIMEOUT, &[limit], Arc::new(MemberStatus::new(0)));
     let admit = |name: &str, work| {
         let client = scheduler.user(name.into(), 1, |_| Err("no limit names a role"));
         scheduler.admit(client.unwrap(), work)

@@ -19,6 +19,7 @@ use super::delivery::Delivery;
 use super::hub::{HashMap, Hub, PastEvents, State};
 use super::outbox::WatchMessage;
 use super::page_cache::{Page, PageError};
+use super::stored::{Collector, RowSpan};
 use super::throttle::Throttle;
 use super::watcher::{SyncState, WatcherKey};
 use super::watcher_index::WatcherIndex;
@@ -64,6 +65,11 @@ impl Segment {
         self.pages.push(page);
     }
 
+    /// A large page is alone in its segment.
+    fn is_large(&self) -> bool {
+        self.pages.iter().any(|page| page.is_large)
+    }
+
     fn revisions(&self) -> i64 {
         self.next - self.from
     }
@@ -79,7 +85,7 @@ impl Segment {
             None => (self.next <= self.revision).then_some(self.next),
         };
         // An empty store is at revision 1, and has no row for it.
-        end.filter(|end| revision > 1 && revision < *end)
+        end.filter(|end| revision > 1 && revision < *end && !self.is_large())
     }
 
     /// The entries of `State::lagging` that this segment can serve.
@@ -140,8 +146,11 @@ impl Hub {
         let newest_watcher = self.lock().last_watcher;
         let page = Arc::new(self.read_page(from, tunable!(limits::WATCH_PAGE_BYTES), past).await?);
         let segment = Segment { newest_watcher, ..Segment::new(page.clone()) };
+        let mut delivery = self.lock().begin_delivery(&segment);
+        if page.is_large {
+            delivery.route_large(past).await?;
+        }
         let state = &mut self.lock();
-        let mut delivery = state.begin_delivery(&segment);
         delivery.route(state, &page.events);
         delivery.finish(state, usize::MAX);
         Ok(())
@@ -165,6 +174,9 @@ impl Hub {
             segment.compacted = segment.compacted.max(compacted);
         }
         let mut delivery = self.lock().begin_delivery(&segment);
+        if segment.is_large() {
+            delivery.route_large(past).await?;
+        }
         // The first responses go out with the last page, so a few watchers on a short segment wait
         // for no pause.
         let later_steps = delivery.watchers().saturating_sub(1) / RESPONSES_AT_ONCE;
@@ -209,7 +221,8 @@ impl Hub {
             read_bytes += page.events.iter().map(|event| event.bytes()).sum::<usize>();
             wanted_bytes += max_bytes_per_watcher(&index, &page.events);
             let is_enough = read_bytes >= tunable!(limits::WATCH_CATCH_UP_BYTES)
-                || wanted_bytes >= limits::WATCH_RESPONSE_BYTES;
+                || wanted_bytes >= limits::WATCH_RESPONSE_BYTES
+                || page.is_large;
             let next = segment.next;
             let is_awaited = self.lock().lagging.range(segment.covered_range()).next().is_some();
             if is_enough || !is_awaited || next > segment.revision || from < segment.compacted {
@@ -219,7 +232,7 @@ impl Hub {
             // Stop at an error, which the next read reports, or at compacted rows, which cancel the
             // watchers that need them.
             match read(next).await {
-                Ok(page) if page.compacted <= next => segment.push(page),
+                Ok(page) if page.compacted <= next && !page.is_large => segment.push(page),
                 _ => break,
             }
         }
@@ -236,8 +249,12 @@ impl Hub {
         let revision = self.feed.revision();
         let step = kv::WatchStep { revision: from, target_bytes: target_bytes as u64 };
         let request = kv::Request { kind: Some(kv::request::Kind::WatchStep(step)) };
-        let reply = past.page(request.encode_to_vec().into()).await?;
-        let page = kv::WatchPage::decode(reply)?;
+        let page = past.page(request.encode_to_vec().into()).await?.map(kv::WatchPage::decode);
+        let Some(page) =
+            page.transpose()?.filter(|page| page.keys.len() <= limits::WATCH_PAGE_ROWS)
+        else {
+            return page_before_large(from, revision, past).await;
+        };
         let events = page.keys.iter().zip(&page.rows).map(|(key, row)| {
             WatchEvent::from_row(key, row).map(Arc::new).ok_or(PageError::InvalidRow)
         });
@@ -247,8 +264,36 @@ impl Hub {
             compacted: page.compacted_revision,
             revision: revision.max(page.next_revision - 1),
             events: events.collect::<Result<_, _>>()?,
+            is_large: false,
         })
     }
+}
+
+/// The page from a revision on, if that or a later one has made the state machine's page too large. `revision` is
+/// the store's revision before this read.
+async fn page_before_large(
+    from: i64,
+    revision: i64,
+    past: &impl PastEvents,
+) -> Result<Page, PageError> {
+    let (collector, end) = past.part(RowSpan::from_revision(from), Collector::default()).await?;
+    let mut events = collector.events()?;
+    let unread = end.next.as_ref().map(|key| key.first_chunk().ok_or(PageError::InvalidRow));
+    let mut next = match unread.transpose()? {
+        Some(unread) => i64::from_be_bytes(*unread),
+        None => events.last().map_or(revision, |last| last.revision.max(revision)) + 1,
+    };
+    events.retain(|event| event.revision < next);
+    let is_large = events.is_empty() && end.next.is_some();
+    next += i64::from(is_large);
+    Ok(Page {
+        from,
+        next,
+        compacted: end.compacted,
+        revision: revision.max(next - 1),
+        events,
+        is_large,
+    })
 }
 
 /// The largest number of bytes that any one watcher receives from `events`.
@@ -344,7 +389,7 @@ impl State {
                 let stream = watcher.stream;
                 let id = watcher.id;
                 self.set_sync_state(key, SyncState::Compacted);
-                self.push(stream, WatchMessage::Compacted { id, compact_revision });
+                self.push(stream, WatchMessage::Compacted { id, compact_revision, reason: "" });
             } else {
                 recipients.push(key);
             }

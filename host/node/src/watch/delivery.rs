@@ -10,8 +10,11 @@ use std::sync::Arc;
 
 use instar_apply::WatchEvent;
 
-use super::hub::{HashMap, State, events_message};
-use super::watcher::{SyncState, WatcherKey};
+use super::hub::{HashMap, PastEvents, State, events_message};
+use super::outbox::WatchMessage;
+use super::page_cache::PageError;
+use super::stored::{RowSpan, SpanFinder, StoredEvents};
+use super::watcher::{SyncState, Watcher, WatcherKey};
 use super::watcher_index::WatcherIndex;
 
 /// Maximum revisions per response: etcd's `watchBatchMaxRevs`.
@@ -27,6 +30,8 @@ pub struct Delivery {
     next: i64,
     /// The next response of each watcher that is still in the delivery.
     pending: HashMap<WatcherKey, Pending>,
+    /// If the delivery is of a large revision: the rows of each watcher that has any.
+    spans: HashMap<WatcherKey, RowSpan>,
 }
 
 /// A watcher's next response.
@@ -49,7 +54,8 @@ impl Delivery {
     pub fn new(state: &State, watchers: Vec<WatcherKey>, revision: i64, next: i64) -> Delivery {
         let index = state.index_of(watchers.iter());
         let pending = watchers.iter().filter_map(|key| Some((*key, Pending::new(state, *key)?)));
-        Delivery { pending: pending.collect(), watchers: watchers.into(), index, revision, next }
+        let (pending, spans) = (pending.collect(), HashMap::default());
+        Delivery { pending, spans, watchers: watchers.into(), index, revision, next }
     }
 
     /// The number of watchers still waiting for their final response.
@@ -66,6 +72,18 @@ impl Delivery {
                 self.add(state, key, event);
             }
         }
+    }
+
+    /// Routes the only revision of the delivery, which is large. If that was compacted meanwhile, the watchers
+    /// leave the delivery.
+    pub async fn route_large(&mut self, past: &impl PastEvents) -> Result<(), PageError> {
+        if !self.pending.is_empty() {
+            match SpanFinder::find(std::mem::take(&mut self.index), self.next - 1, past).await? {
+                Some(spans) => self.spans = spans,
+                None => self.pending.clear(),
+            }
+        }
+        Ok(())
     }
 
     /// Sends the final response to up to `max_watchers` watchers. Call it after all events are
@@ -115,6 +133,12 @@ impl Delivery {
         let revision = self.revision.max(state.revision);
         if let Some(message) = events_message(watcher, revision, &pending.events.into()) {
             stream.outbox.push(message);
+        }
+        if let Some(span) = self.spans.remove(&key).filter(|_| watcher.live.is_none()) {
+            let events = Box::new(StoredEvents::new(watcher, next - 1, span));
+            let Watcher { id, prev_kv, fragment, .. } = *watcher;
+            watcher.quiet = false;
+            stream.outbox.push(WatchMessage::Stored { id, revision, events, prev_kv, fragment });
         }
         if watcher.next > state.revision {
             state.set_sync_state(key, SyncState::Synced);

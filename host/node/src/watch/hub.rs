@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 
 use super::outbox::{Outbox, Shortcut, WatchMessage};
 use super::page_cache::{PageCache, ReadError};
+use super::stored::{PartEnd, RowSpan, RowVisitor};
 use super::stream::Stream;
 use super::watcher::{SyncState, WatchRequest, Watcher, WatcherKey};
 use super::watcher_index::WatcherIndex;
@@ -35,8 +36,17 @@ type Deliver = fn(&mut Outbox, WatchMessage);
 
 /// Access to events that are no longer in memory.
 pub trait PastEvents: Send + Sync {
-    /// Runs a potentially slow query on a state at least as new as the feed's revision.
-    fn page(&self, request: Bytes) -> impl Future<Output = Result<Bytes, ReadError>> + Send;
+    /// Runs a potentially slow query on a state at least as new as the feed's revision. Returns `None` if
+    /// the query would take more than a few megabytes.
+    fn page(&self, request: Bytes)
+    -> impl Future<Output = Result<Option<Bytes>, ReadError>> + Send;
+
+    /// Runs [`super::read_part`] on such a state.
+    fn part<V: RowVisitor>(
+        &self,
+        span: RowSpan,
+        visitor: V,
+    ) -> impl Future<Output = Result<(V, PartEnd), ReadError>> + Send;
 }
 
 /// The watchers of one worker thread. Only that thread uses the hub, so its lock is never
@@ -392,7 +402,11 @@ impl State {
         let is_hidden = (1..request.first_revision).contains(&watcher.start_revision);
         if is_hidden {
             let compact_revision = request.first_revision;
-            stream.outbox.push(WatchMessage::Compacted { id: watcher.id, compact_revision });
+            stream.outbox.push(WatchMessage::Compacted {
+                id: watcher.id,
+                compact_revision,
+                reason: "",
+            });
         }
         let is_past = watcher.start_revision != 0 && watcher.start_revision <= revision;
         watcher.next = watcher.start_revision.max(if is_past { 0 } else { revision + 1 });

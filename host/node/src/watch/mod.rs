@@ -14,6 +14,8 @@
 //!
 //! When revisions arrive one at a time and the outbox is empty, events bypass it ([`Shortcut`]).
 //!
+//! A revision that is too large for memory reaches a stream as a reference to its rows (`stored`).
+//!
 //! The watcher of a live query gets no stored events. The API gives it the query's results (`live`).
 //!
 //! Invariants:
@@ -31,11 +33,11 @@
 mod catch_up;
 mod delivery;
 mod hub;
-mod large_page;
 mod live;
 mod outbox;
 mod page_cache;
 mod previous_cache;
+mod stored;
 mod stream;
 mod survey;
 #[cfg(test)]
@@ -46,9 +48,9 @@ mod watcher_index;
 mod withdrawal;
 
 pub use hub::{Hub, PastEvents, WatchStream};
-pub use large_page::read_page;
 pub use live::OutdatedResult;
 pub use outbox::{Shortcut, WatchMessage};
-pub use page_cache::{PageCache, ReadError};
+pub use page_cache::{PageCache, PageError, ReadError};
 pub use previous_cache::PreviousCache;
+pub use stored::{PartEnd, RowSpan, RowVisitor, StoredEvents, StoredPart, read_part};
 pub use watcher::{LiveState, WatchRequest, WatcherKey};

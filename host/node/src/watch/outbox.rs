@@ -11,6 +11,7 @@ use instar_apply::WatchEvent;
 use instar_env::tunable;
 use instar_metrics::metrics;
 
+use super::stored::StoredEvents;
 use super::watcher::WatcherKey;
 use crate::limits;
 
@@ -42,6 +43,8 @@ pub enum WatchMessage {
     Compacted {
         id: i64,
         compact_revision: i64,
+        /// Set if it only counts as compacted.
+        reason: &'static str,
     },
     /// Everything up to `revision` has been sent. -1 stands for all watchers of the stream.
     Progress {
@@ -53,6 +56,14 @@ pub enum WatchMessage {
         revision: i64,
         events: Arc<[Arc<WatchEvent>]>,
         /// Whether to include previous values. The sender looks them up.
+        prev_kv: bool,
+        fragment: bool,
+    },
+    /// Like `Events`, for one revision that is too large for memory. There may be no event.
+    Stored {
+        id: i64,
+        revision: i64,
+        events: Box<StoredEvents>,
         prev_kv: bool,
         fragment: bool,
     },

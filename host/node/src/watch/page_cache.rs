@@ -38,6 +38,8 @@ pub struct Page {
     /// The store's revision when the page was read.
     pub revision: i64,
     pub events: Vec<Arc<WatchEvent>>,
+    /// Whether it has only the revision before `next`, whose events are too many to be in `events`.
+    pub is_large: bool,
 }
 
 /// A page that is loaded or being loaded.
@@ -92,8 +94,14 @@ mod tests {
     #[tokio::test]
     async fn concurrent_readers_share_one_read() {
         let cache = PageCache::default();
-        let page =
-            |from| Page { from, next: from + 10, compacted: 0, revision: 99, events: vec![] };
+        let page = |from| Page {
+            from,
+            next: from + 10,
+            compacted: 0,
+            revision: 99,
+            events: vec![],
+            is_large: false,
+        };
         let read = || async {
             tokio::task::yield_now().await;
             Ok(page(5))

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use instar_apply::{EventFeed, WatchEvent};
 use parking_lot::Mutex;
 use prost::Message;
@@ -25,6 +26,8 @@ struct Rows {
     rows: Mutex<BTreeMap<Vec<u8>, Bytes>>,
     compacted: Mutex<i64>,
     pages: AtomicU64,
+    /// Whether some pages are too large, so that a revision of three rows is read in parts.
+    has_large_revisions: bool,
 }
 
 impl Rows {
@@ -61,7 +64,7 @@ fn revision_of(key: &[u8]) -> i64 {
 }
 
 impl PastEvents for Rows {
-    async fn page(&self, request: Bytes) -> Result<Bytes, ReadError> {
+    async fn page(&self, request: Bytes) -> Result<Option<Bytes>, ReadError> {
         self.pages.fetch_add(1, Ordering::SeqCst);
         let Some(kv::request::Kind::WatchStep(step)) = kv::Request::decode(request).unwrap().kind
         else {
@@ -86,7 +89,25 @@ impl PastEvents for Rows {
         }
         // Simulate a slow read.
         tokio::task::yield_now().await;
-        Ok(page.encode_to_vec().into())
+        let is_too_large = self.has_large_revisions && page.keys.len() % 3 == 2;
+        Ok((!is_too_large).then(|| page.encode_to_vec().into()))
+    }
+
+    async fn part<V: RowVisitor>(
+        &self,
+        span: RowSpan,
+        mut visitor: V,
+    ) -> Result<(V, PartEnd), ReadError> {
+        let mut next = None;
+        for (at, (key, row)) in self.rows.lock().range(span.start.to_vec()..).enumerate() {
+            let is_within = span.end.is_empty() || *key < span.end;
+            if at == 2 || !is_within {
+                next = is_within.then(|| key.clone().into());
+                break;
+            }
+            visitor.visit(key, row);
+        }
+        Ok((visitor, PartEnd { next, compacted: *self.compacted.lock() }))
     }
 }
 
@@ -162,8 +183,10 @@ impl Reader<'_> {
         for _ in 0..limit {
             self.stream.set_shortcut(Box::new(self.wire.clone()));
             let sent = self.wire.0.lock().pop_front();
-            match sent.or_else(|| self.stream.pop()) {
+            let message = sent.or_else(|| self.stream.pop());
+            match message.map(|message| with_stored_events(message, rows)) {
                 None => return,
+                Some(WatchMessage::Stored { .. }) => {}
                 Some(WatchMessage::Created { id, revision }) => {
                     let request = self.created.pop_front().expect("a request");
                     let from = match request.start_revision {
@@ -201,7 +224,7 @@ impl Reader<'_> {
                 Some(WatchMessage::Canceled { id, .. }) => {
                     self.clients.remove(&id).expect("a watcher");
                 }
-                Some(WatchMessage::Compacted { id, compact_revision }) => {
+                Some(WatchMessage::Compacted { id, compact_revision, .. }) => {
                     let client = self.clients.get_mut(&id).expect("a watcher");
                     client.is_compacted = true;
                     let next =
@@ -214,6 +237,27 @@ impl Reader<'_> {
         }
     }
 }
+
+/// Reads the events of a large revision, unless the watcher's filters leave none.
+fn with_stored_events(message: WatchMessage, rows: &Rows) -> WatchMessage {
+    let WatchMessage::Stored { id, revision, mut events, prev_kv, fragment } = message.clone()
+    else {
+        return message;
+    };
+    let mut read = Vec::new();
+    while let StoredPart::Events(part) = events.next(rows).now_or_never().unwrap().unwrap() {
+        read.extend(part);
+    }
+    STORED_EVENTS.fetch_add(read.len() as u64, Ordering::Relaxed);
+    if read.is_empty() {
+        message
+    } else {
+        WatchMessage::Events { id, revision, events: read.into(), prev_kv, fragment }
+    }
+}
+
+/// The events that all readers have got from large revisions.
+static STORED_EVENTS: AtomicU64 = AtomicU64::new(0);
 
 fn random_request(random: &mut StdRng, revision: i64) -> WatchRequest {
     let name = |random: &mut StdRng| Bytes::from(format!("k{}", random.random_range(0..6)));
@@ -300,7 +344,8 @@ async fn random_workload_delivers_every_event_once_in_order() {
     for seed in 0..300 {
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);
-        let (feed, rows) = (Arc::new(EventFeed::new(1, 1)), Arc::new(Rows::default()));
+        let rows = Arc::new(Rows { has_large_revisions: seed % 2 == 1, ..Rows::default() });
+        let feed = Arc::new(EventFeed::new(1, 1));
         let hub = Hub::new(feed.clone(), 0, Arc::default());
         let mut readers: Vec<Reader<'_>> = Vec::new();
         let drive = async {
@@ -346,6 +391,7 @@ async fn random_workload_delivers_every_event_once_in_order() {
         assert!(hub.lock().watchers.is_empty() && hub.lock().lagging.is_empty());
     }
     assert!(pages > 100, "catching up from the storage is hardly tested: {pages} pages");
+    assert!(STORED_EVENTS.load(Ordering::Relaxed) > 100);
     assert!(BY_SHORTCUT.load(Ordering::Relaxed) > 100, "the shortcut is hardly tested");
 }
 
@@ -368,7 +414,7 @@ async fn compacted_watcher_is_cancelled_and_keeps_its_id() {
         () = async { while messages.len() < 4 { stream.ready().await; messages.extend(std::iter::from_fn(|| stream.pop())); } } => {}
     }
     assert!(
-        matches!(messages[2], WatchMessage::Compacted { id: 0, compact_revision: 5 }),
+        matches!(messages[2], WatchMessage::Compacted { id: 0, compact_revision: 5, .. }),
         "{messages:?}"
     );
     let WatchMessage::Events { id: 1, revision: 9, events, .. } = &messages[3] else {
@@ -415,8 +461,9 @@ async fn recent_batches_do_not_hide_a_compaction() {
         () = hub.run(&rows) => panic!("the feed ended"),
         () = read => {}
     }
-    let compacted =
-        |it: &WatchMessage| matches!(it, WatchMessage::Compacted { id: 1, compact_revision: 5 });
+    let compacted = |it: &WatchMessage| {
+        matches!(it, WatchMessage::Compacted { id: 1, compact_revision: 5, .. })
+    };
     assert!(messages.iter().any(compacted), "{messages:?}");
     let received = messages.iter().find_map(|message| match message {
         WatchMessage::Events { id: 2, events, .. } => Some(events.len()),

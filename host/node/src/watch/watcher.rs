@@ -70,6 +70,29 @@ impl Debug for Live {
     }
 }
 
+/// The events that a watcher gets.
+#[derive(Debug)]
+pub struct Selection {
+    key: Bytes,
+    end: Option<End>,
+    no_put: bool,
+    no_delete: bool,
+}
+
+impl Selection {
+    pub fn covers(&self, key: &[u8]) -> bool {
+        match &self.end {
+            None => *key == self.key,
+            Some(End::Never) => *key >= self.key[..],
+            Some(End::Before(end)) => *key >= self.key[..] && *key < end[..],
+        }
+    }
+
+    pub fn wants(&self, event: &WatchEvent) -> bool {
+        !(if event.is_delete { self.no_delete } else { self.no_put })
+    }
+}
+
 #[derive(Debug)]
 pub struct Watcher {
     pub stream: u64,
@@ -152,6 +175,11 @@ impl Watcher {
             }
         };
         &self.key[..common]
+    }
+
+    pub fn selection(&self) -> Selection {
+        let Self { no_put, no_delete, .. } = *self;
+        Selection { key: self.key.clone(), end: self.end.clone(), no_put, no_delete }
     }
 
     pub fn wants(&self, event: &WatchEvent) -> bool {

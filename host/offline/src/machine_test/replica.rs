@@ -116,8 +116,9 @@ impl Replica {
         let view = self.view();
         let table = view.table_named(KEYS).ok_or_else(|| Failed(format!("no table {KEYS}")))?;
         let written = rows(&*view, table, &(before + 1).to_be_bytes())?;
-        let events = outcome.events.iter().filter(|it| it.table == table).map(|it| &it.key);
-        let (written, events): (Vec<_>, Vec<_>) = (written.keys().collect(), events.collect());
+        let events = Vec::from_iter(outcome.events.keys_in(table));
+        let (written, events): (Vec<_>, Vec<_>) =
+            (written.keys().collect(), events.iter().collect());
         if written == events {
             return Ok(());
         }

@@ -110,7 +110,9 @@ impl Collector {
     fn summarise(&self, view: &View, outcomes: &[Outcome]) -> io::Result<Vec<Revision>> {
         let mut revisions = Vec::<Revision>::new();
         let keys = view.table_named(KEY_TABLE);
-        for row in outcomes.iter().flat_map(|it| &it.events).filter(|it| Some(it.table) == keys) {
+        for row in
+            outcomes.iter().flat_map(|it| it.events.iter()).filter(|it| Some(it.table) == keys)
+        {
             let mut event = None;
             let mut read = |value: &[u8]| event = WatchEvent::from_row(&row.key, value);
             view.get(row.table, &row.key, &mut read).map_err(io::Error::other)?;

@@ -12,7 +12,7 @@ use super::outcome::{self, UncheckedOutcome};
 use super::written::{Written, key_too_long};
 use crate::limits::{ROW_KEY_BYTES, ROW_VALUE_BYTES};
 use crate::sandbox::{self, CallState, StoreData};
-use crate::{Budget, Description, Fault};
+use crate::{Budget, CallError, Description, Fault};
 
 /// An instance of a state machine.
 pub(crate) type Instance = sandbox::Instance<HostState>;
@@ -174,13 +174,13 @@ impl HostState {
     }
 
     /// Validates the guest's outcome for the oldest in-flight entry, and ends that entry.
-    pub fn end_entry(&mut self, unchecked: UncheckedOutcome) -> Result<(), Fault> {
+    pub fn end_entry(&mut self, unchecked: UncheckedOutcome) -> Result<(), CallError> {
         let no_entry = || Fault::new("it ended an entry where there is none");
         if !self.is_applying() {
-            return Err(no_entry());
+            return Err(no_entry().into());
         }
         let Source::Writable(Writable::All(overlay)) = &mut self.source else {
-            return Err(no_entry());
+            return Err(no_entry().into());
         };
         let description = self.description.as_ref().ok_or_else(no_entry)?;
         self.written.check_keys()?;

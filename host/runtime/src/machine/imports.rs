@@ -9,7 +9,7 @@ mod special_scans;
 use std::ops::ControlFlow;
 
 use instar_config::logging;
-use instar_storage::{Checksum, ChecksumRequest, TableKind};
+use instar_storage::{Checksum, ChecksumRequest, StorageError, TableKind};
 use wasmtime::component::{Linker, WasmList, WasmStr};
 use wasmtime::{Engine, StoreContextMut};
 
@@ -22,11 +22,16 @@ use super::wit_version::WitVersion;
 use super::written::Written;
 use crate::Fault;
 use crate::engine::fuel::{PER_ROW_READ, PER_ROW_WRITTEN};
-use crate::limits::{CHECKSUM_BYTES, CHECKSUM_ROWS, MACHINE_LOG_LINE_BYTES, PAGE_BYTES};
+use crate::limits::{
+    CHECKSUM_BYTES, CHECKSUM_ROWS, MACHINE_LOG_LINE_BYTES, PAGE_BYTES, RESERVED_BUFFER_BYTES,
+};
 use crate::sandbox::{Abort, charge, or_abort, spend};
 
 type Cx<'a> = StoreContextMut<'a, HostState>;
 type List = WasmList<u8>;
+
+/// The most that the tag and the length of a row in a response take.
+const FIELD_HEAD_BYTES: usize = 10;
 
 /// Whether an instance is used to apply entries.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -436,6 +441,7 @@ fn append(mut cx: Cx, (bytes,): (List,)) -> wasmtime::Result<()> {
         if bytes.len() as u64 > fuel {
             return Err(Fault::out_of_fuel().into());
         }
+        make_room(cx.data(), answer, bytes.len())?;
         answer.extend_from_slice(bytes);
         Ok(())
     });
@@ -466,9 +472,11 @@ fn append_rows(
         let found = tables.get_many(table, keys, key_length, &mut |value| {
             let bytes = answer.len() + value.len();
             if bytes > host.answer_bytes {
-                exceeded = Some(Fault::answer_too_long());
+                exceeded = Some(Fault::answer_too_long().into());
             } else if rows as u64 * PER_ROW_READ + (bytes - before) as u64 > fuel {
-                exceeded = Some(Fault::out_of_fuel());
+                exceeded = Some(Fault::out_of_fuel().into());
+            } else if let Err(abort) = make_room(host, answer, value.len() + FIELD_HEAD_BYTES) {
+                exceeded = Some(abort);
             } else {
                 put_varint(answer, u64::from(field) << 3 | 2);
                 put_varint(answer, value.len() as u64);
@@ -482,7 +490,7 @@ fn append_rows(
             return Err(Fault::new("it named a row that does not exist").into());
         }
         match exceeded {
-            Some(fault) => Err(fault.into()),
+            Some(abort) => Err(abort),
             None => Ok(rows as u64 * PER_ROW_READ + (answer.len() - before) as u64),
         }
     });
@@ -490,14 +498,20 @@ fn append_rows(
     charge(&mut cx, units)
 }
 
+/// Stops a read for a client before its response takes more memory than the member has for it.
+fn make_room(host: &HostState, answer: &mut Vec<u8>, bytes: usize) -> Result<(), Abort> {
+    let has_room = host.call.claim.as_ref().is_none_or(|claim| claim.take_for(answer, bytes));
+    if has_room { Ok(()) } else { Err(StorageError::Interrupted.into()) }
+}
+
 /// Reserves room for the rest of `rows`, once the first ones, which start at `start`, show their
 /// size. Growing by doubling would copy a page of a list once more.
 fn reserve_for_rows(answer: &mut Vec<u8>, start: usize, appended_rows: usize, rows: usize) {
     const SAMPLE_ROWS: usize = 32;
-    const MAX_BYTES: usize = 16 << 20;
     if appended_rows == SAMPLE_ROWS {
         let expected = ((answer.len() - start) / SAMPLE_ROWS).saturating_mul(rows - SAMPLE_ROWS);
-        answer.reserve(expected.saturating_add(expected / 4).min(MAX_BYTES));
+        let room = RESERVED_BUFFER_BYTES.saturating_sub(answer.len());
+        answer.reserve(expected.saturating_add(expected / 4).min(room));
     }
 }
 

@@ -10,7 +10,7 @@ use instar_storage::{Overlay, TableId, TableKind};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::limits::{ENTRY_EVENTS, RESPONSE_BYTES};
-use crate::{Fault, Outcome, Rejection, RowRef};
+use crate::{CallError, Events, Fault, LocalFailure, Outcome, Rejection, RowRef};
 
 /// gRPC's `INTERNAL`.
 const INTERNAL: u32 = 13;
@@ -35,24 +35,26 @@ pub fn accept(
     before: u64,
     environment: Environment,
     kind: impl Fn(TableId) -> Result<TableKind, Fault>,
-) -> Result<Outcome, Fault> {
+) -> Result<Outcome, CallError> {
     if unchecked.revision < before {
-        return Err(Fault::new("it set the revision back"));
+        return Err(Fault::new("it set the revision back").into());
     }
     match &unchecked.response {
         Ok(body) if body.len() > RESPONSE_BYTES => {
-            return Err(Fault::new(format!("its response is longer than {RESPONSE_BYTES} bytes")));
+            return Err(
+                Fault::new(format!("its response is longer than {RESPONSE_BYTES} bytes")).into()
+            );
         }
         Ok(_) => {}
         Err(rejection) => {
             rejection.check()?;
             if !overlay.entry_is_empty() || !unchecked.events.is_empty() {
-                return Err(Fault::new("it rejected an entry and wrote all the same"));
+                return Err(Fault::new("it rejected an entry and wrote all the same").into());
             }
         }
     }
     if unchecked.events.len() > ENTRY_EVENTS {
-        return Err(Fault::new(format!("it named more than {ENTRY_EVENTS} events")));
+        return Err(Fault::new(format!("it named more than {ENTRY_EVENTS} events")).into());
     }
     let events = checked_events(unchecked.events, overlay, environment, kind)?;
     let outcome = Outcome {
@@ -74,15 +76,17 @@ fn checked_events(
     overlay: &Overlay,
     environment: Environment,
     kind: impl Fn(TableId) -> Result<TableKind, Fault>,
-) -> Result<Vec<RowRef>, Fault> {
+) -> Result<Events, CallError> {
     let not_written = || Fault::new("it named an event for a row that it did not write");
     let max_prefixes = environment.rules().guests.prefix_events;
-    let mut events = Vec::with_capacity(named.len());
+    let mut events = Events::default();
     let mut prefixes = Vec::<Vec<u8>>::new();
     for (table, key) in named {
         if table != ROWS_WITH_PREFIX || max_prefixes == 0 {
-            if kind(table)? != TableKind::Durable || !overlay.wrote(table, &key) {
-                return Err(not_written());
+            if kind(table)? != TableKind::Durable
+                || !overlay.wrote(table, &key).map_err(LocalFailure::Storage)?
+            {
+                return Err(not_written().into());
             }
             events.push(RowRef { table, key: key.into() });
             continue;
@@ -92,15 +96,15 @@ fn checked_events(
         if prefixes.len() == max_prefixes || prefixes.iter().any(overlaps) {
             return Err(Fault::new(format!(
                 "its events have more than {max_prefixes} prefixes, or prefixes that overlap"
-            )));
+            ))
+            .into());
         }
         let (table, prefix) = key.split_first_chunk().ok_or_else(not_written)?;
         let table = TableId::from_le_bytes(*table);
         if kind(table)? != TableKind::Durable {
-            return Err(not_written());
+            return Err(not_written().into());
         }
-        let rows = overlay.written_keys(table, prefix);
-        events.extend(rows.map(|key| RowRef { table, key: key.clone() }));
+        events.push_all(table, overlay.written_keys(table, prefix).map_err(LocalFailure::Storage)?);
         prefixes.push(key);
     }
     Ok(events)
@@ -118,7 +122,7 @@ pub(crate) fn failed(
     let outcome = Outcome {
         response: Err(Rejection { code: INTERNAL, message }),
         revision: before,
-        events: Vec::new(),
+        events: Events::default(),
         task_pending: false,
         digest: 0,
         view: None,
@@ -149,7 +153,7 @@ impl Outcome {
         let outcome = Outcome {
             response,
             revision,
-            events: Vec::new(),
+            events: Events::default(),
             task_pending: false,
             digest: 0,
             view: None,
@@ -181,7 +185,7 @@ fn finish(mut outcome: Outcome, overlay: &mut Overlay, environment: Environment)
         }
     }
     field(&outcome.revision.to_le_bytes());
-    for event in &outcome.events {
+    for event in outcome.events.iter() {
         field(&event.table.to_le_bytes());
         field(&event.key);
     }
@@ -213,7 +217,7 @@ mod tests {
             let kind =
                 |table| if table == 1 { Ok(TableKind::Durable) } else { Ok(TableKind::Derived) };
             let events = checked_events(named, &overlay, environment, kind).ok()?;
-            Some(events.into_iter().flat_map(|row| row.key).collect::<Vec<_>>())
+            Some(events.iter().flat_map(|row| row.key).collect::<Vec<_>>())
         };
         let [a, a1, b]: [&[u8]; 3] = [b"\x01\0\0\0a", b"\x01\0\0\0a1", b"\x01\0\0\0b"];
         assert_eq!(events(&[b, a], Environment::V8), Some(b"b1a1a2".to_vec()));

@@ -17,7 +17,9 @@ use crate::limits::{
     CONTINUATION_BYTES, MACHINE_METRIC_HELP_BYTES, MACHINE_METRICS, MACHINE_NAME_BYTES,
     QUERIES_PER_INSTANCE, QUERY_INSTANCE_BYTES, QUERY_RESPONSE_BYTES,
 };
-use crate::{Admission, Budget, CallError, Fault, QueryError, QueryResponse, Rejection, Route};
+use crate::{
+    Admission, Budget, CallError, Claim, Fault, QueryError, QueryResponse, Rejection, Route,
+};
 
 type Replied<T> = Result<T, abi::Rejection>;
 
@@ -41,6 +43,7 @@ struct Limits {
     budget: Budget,
     answer_bytes: usize,
     has_past_counts: bool,
+    claim: Option<Arc<Claim>>,
 }
 
 impl Querier {
@@ -86,8 +89,28 @@ impl Querier {
         request: &[u8],
         fuel: u64,
     ) -> Result<(QueryResponse, u64), QueryError> {
-        let limits = Limits { has_past_counts: true, ..self.limits(fuel) };
+        self.query_claimed(view, request, fuel, None)
+    }
+
+    /// Like [`Self::query_within`]. A claim replaces the fixed limit on the response. If the claim cannot grow,
+    /// the query fails as interrupted.
+    pub(crate) fn query_claimed(
+        &mut self,
+        view: &Arc<impl Tables + Send + Sync + 'static>,
+        request: &[u8],
+        fuel: u64,
+        claim: Option<&Arc<Claim>>,
+    ) -> Result<(QueryResponse, u64), QueryError> {
+        let mut limits =
+            Limits { has_past_counts: true, claim: claim.cloned(), ..self.limits(fuel) };
+        if claim.is_some() {
+            limits.answer_bytes = usize::MAX;
+        }
+        let used_before = claim.map_or(0, |claim| claim.used_bytes());
         let response = self.run_query(Source::View(view.clone()), request, limits);
+        if let Some(claim) = claim {
+            claim.keep(used_before + response.as_ref().map_or(0, |(reply, _)| reply.body.len()));
+        }
         self.warm.take_if(|warm| warm.instance.state().call.memory_bytes() > QUERY_INSTANCE_BYTES);
         response
     }
@@ -122,14 +145,14 @@ impl Querier {
     fn limits(&self, fuel: u64) -> Limits {
         let full = self.machine.budgets().query;
         let budget = Budget { fuel: fuel.min(full.fuel), ..full };
-        Limits { budget, answer_bytes: QUERY_RESPONSE_BYTES, has_past_counts: false }
+        Limits { budget, answer_bytes: QUERY_RESPONSE_BYTES, has_past_counts: false, claim: None }
     }
 
     fn run_query(
         &mut self,
         source: Source,
         request: &[u8],
-        Limits { budget, answer_bytes, has_past_counts }: Limits,
+        Limits { budget, answer_bytes, has_past_counts, claim }: Limits,
     ) -> Result<(QueryResponse, u64), QueryError> {
         let before = self.warm.as_mut().map_or(0, |warm| warm.instance.fuel_used());
         let (reply, body) = self.call(source, budget, |warm| {
@@ -137,9 +160,11 @@ impl Querier {
             state.answer = Some(Vec::new());
             state.answer_bytes = answer_bytes;
             state.has_past_counts = has_past_counts;
+            state.call.claim = claim;
             let (reply,) = warm.instance.call(&warm.query, (request.to_vec(),))?;
             let state = warm.instance.state();
             state.has_past_counts = false;
+            state.call.claim = None;
             Ok((reply, state.answer.take().unwrap_or_default()))
         })?;
         let abi::Answered { revision, next } = accepted(reply)?;

@@ -61,6 +61,8 @@ pub(crate) struct CallState {
     /// Set when an import or the resource limiter aborts the call.
     abort: Option<Abort>,
     log_lines: u32,
+    /// Set in a read for a client.
+    pub claim: Option<std::sync::Arc<crate::Claim>>,
 }
 
 impl CallState {
@@ -73,6 +75,7 @@ impl CallState {
             memory_bytes: 0,
             abort: None,
             log_lines: 0,
+            claim: None,
         }
     }
 
@@ -158,6 +161,10 @@ impl ResourceLimiter for CallState {
         self.has_grown |= current > 0;
         let limit = self.budget.memory_bytes.min(maximum.unwrap_or(usize::MAX));
         if desired <= limit {
+            if self.claim.as_ref().is_some_and(|claim| !claim.take(desired - current)) {
+                self.abort = Some(StorageError::Interrupted.into());
+                return Err(wasmtime::Error::msg("the member has no memory for the response"));
+            }
             self.memory_bytes = desired;
             return Ok(true);
         }

@@ -65,7 +65,7 @@ impl Subject for Component {
         self.log.borrow_mut().push((entry.command.to_vec(), outcome.clone()));
 
         let response = outcome.response.map(|body| body.to_vec());
-        let events = outcome.events.into_iter();
+        let events = outcome.events.iter();
         Outcome {
             response: response.map_err(|it| rejection(QueryError::Rejected(it))),
             revision: outcome.revision,

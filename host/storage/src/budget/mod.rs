@@ -89,6 +89,11 @@ pub struct Figures {
 }
 
 impl DiskBudget {
+    /// The directory of the state. `None` for the unlimited budget.
+    pub(crate) fn state_directory(&self) -> Option<&Path> {
+        self.0.volumes.first().map(|volume| &*volume.directory)
+    }
+
     /// The budget for the directory of the state, and for a log, which may link to another volume.
     pub(crate) fn open(member: &Path, log: &Path, quota_bytes: Option<u64>) -> io::Result<Self> {
         let mut volumes = vec![Volume::open(&member.join(RESERVE))?];

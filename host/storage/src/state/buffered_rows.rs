@@ -10,7 +10,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::layers;
-use super::overlay::Writes;
+use super::writes::Writes;
 use crate::StorageError;
 use crate::tables::Visit;
 

@@ -19,10 +19,10 @@ use super::catalog;
 use super::catch_panic::{GuardedDatabase, guarded};
 use super::chunk::Chunk;
 use super::database::{failed, open_fresh, write_applied_state};
-use super::overlay::Writes;
 use super::row_writer::{Contents, RowWriter};
 use super::value::Value;
 use super::view::{View, Views};
+use super::writes::Writes;
 use crate::file::remove_if_exists;
 use crate::limits;
 use crate::tables::{TableId, TableKind, TableSpec, Tables};
@@ -47,19 +47,23 @@ struct Keys {
 impl DirtyKeys {
     /// Records the keys of a batch. Call it after publishing the batch's view, so that a thread
     /// that takes a key and then the latest view sees the write.
-    pub(super) fn note(&self, writes: &Writes, is_durable: impl Fn(TableId) -> bool) {
+    pub(super) fn note(
+        &self,
+        writes: &Writes,
+        is_durable: impl Fn(TableId) -> bool,
+    ) -> Result<(), StorageError> {
         let mut dirty = self.0.lock();
-        for (table, rows) in writes.tables.iter().filter(|(table, _)| is_durable(*table)) {
-            for (key, _) in rows {
+        for table in writes.tables().filter(|table| is_durable(*table)) {
+            writes.visit(table, |key, _| {
                 dirty.bytes += key.len() + KEY_OVERHEAD_BYTES;
-                if dirty.bytes > limits::DEFRAGMENT_DIRTY_BYTES {
+                if dirty.too_many || dirty.bytes > limits::DEFRAGMENT_DIRTY_BYTES {
                     *dirty = Keys { too_many: true, ..Keys::default() };
-                    return;
+                } else {
+                    dirty.keys.push((table, Bytes::copy_from_slice(key)));
                 }
-                // Copy the key: it may be a small slice of a large buffer.
-                dirty.keys.push((*table, Bytes::copy_from_slice(key)));
-            }
+            })?;
         }
+        Ok(())
     }
 
     fn take(&self) -> Result<Vec<(TableId, Bytes)>, StorageError> {

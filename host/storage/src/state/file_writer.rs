@@ -16,14 +16,18 @@ use instar_env::mpsc::{self, Receiver, SyncSender};
 use redb::Durability;
 
 use super::buffered_rows::Layer;
-use super::catch_panic::{GuardedDatabase, guarded};
+use super::catch_panic::{GuardedDatabase, guarded, unguarded};
 use super::compressed::Compressed;
 use super::database::{FILE, META, PEAK_BYTES, failed, read, write_applied_state};
 use super::removals::{self, Removals};
 use super::row_writer::{Contents, RowWriter};
 use super::saved_derived::Update;
+use super::spill::Spilled;
+use super::value::{Row, Value};
 use super::view::Stored;
-use crate::{AppliedState, DiskBudget, StateFormat, StorageError, TableId, TableSpec};
+use crate::{
+    AppliedState, DiskBudget, StateFormat, StorageError, TableId, TableKind, TableSpec, limits,
+};
 
 /// An estimate of the pages that every transaction with rows replaces: the roots, and the paths to the
 /// tables' last leaves.
@@ -58,6 +62,8 @@ pub(super) struct Job {
     pub(super) budget: DiskBudget,
     /// Oldest first.
     pub(super) layers: Vec<(TableId, Layer)>,
+    /// The spilled rows of the batch. They are older than its layers, and newer than the other layers.
+    pub(super) spilled: Option<Arc<Spilled>>,
     pub(super) derived: Update,
     pub(super) applied_state: AppliedState,
     pub(super) write: Write,
@@ -70,6 +76,16 @@ pub(super) struct Written {
     pub(super) peak_bytes: u64,
     /// See `RowWriter::rewritten_bytes`.
     pub(super) rewritten_bytes: u64,
+}
+
+/// Waits while too many pages are queued for the disk. A full disk allows more.
+pub(super) fn wait_for_room(
+    database: &GuardedDatabase,
+    budget: &DiskBudget,
+) -> Result<(), StorageError> {
+    let extra_bytes =
+        || if budget.has_waiting_writes() { limits::FULL_DISK_QUEUE_BYTES } else { 0 };
+    unguarded(|| database.file().wait_for_room_with(extra_bytes)).map_err(failed)
 }
 
 impl Job {
@@ -113,9 +129,7 @@ impl FileWriter {
         // Reopening then takes milliseconds, regardless of size.
         transaction.set_quick_repair(is_durable);
         let mut writer = RowWriter::new(&transaction, self.contents, applied_state.format)?;
-        for (table, layer) in layers {
-            self.write_layer(&mut writer, job, *table, layer)?;
-        }
+        self.write_committed(&mut writer, job, layers)?;
         match (&job.write, removals::table_of(specs)) {
             (Write::Removals(work_bytes), Some(keys)) if !self.removals.is_empty() => {
                 self.removals.remove_slice(&mut writer, keys, *work_bytes)?;
@@ -146,29 +160,68 @@ impl FileWriter {
         Ok(Written { stored, contents, peak_bytes, rewritten_bytes })
     }
 
-    fn write_layer(
+    fn write_committed(
+        &mut self,
+        writer: &mut RowWriter<'_>,
+        job: &Job,
+        layers: &[(TableId, Compressed<'_>)],
+    ) -> Result<(), StorageError> {
+        let (small, batch) = layers.split_at(layers.partition_point(|(_, it)| !it.is_batch()));
+        for (table, layer) in small {
+            let rows = layer.rows();
+            self.finish_removals_from(writer, job, *table, &rows)?;
+            writer.write(*table, rows.into_iter())?;
+        }
+        if let Some(spilled) = &job.spilled {
+            let is_durable = |table: &TableId| {
+                job.specs.iter().any(|spec| spec.id == *table && spec.kind == TableKind::Durable)
+            };
+            for table in spilled.tables().filter(is_durable) {
+                spilled.visit_parts(table, |part| {
+                    let rows = part.iter().map(|(key, value)| (*key, value.map(Value::plain)));
+                    self.write_sorted(writer, job, table, &Vec::from_iter(rows))?;
+                    // redb writes the pages that exceed its cache, and those must not pile up.
+                    wait_for_room(&job.database, &job.budget)
+                })?;
+            }
+        }
+        batch
+            .iter()
+            .try_for_each(|(table, layer)| self.write_sorted(writer, job, *table, &layer.rows()))
+    }
+
+    fn write_sorted<'r>(
         &mut self,
         writer: &mut RowWriter<'_>,
         job: &Job,
         table: TableId,
-        layer: &Compressed<'_>,
+        mut rows: &'r [Row<'r>],
     ) -> Result<(), StorageError> {
-        let rows = layer.rows();
-        let has_removals = Some(table) == removals::table_of(&job.specs);
-        // No row may be put at or below a key that awaits removal (see `removals`), so finish those removals
-        // first. This is rare: a state machine only appends to this table, except in a repair.
-        if has_removals && let Some((key, _)) = rows.iter().find(|(_, value)| value.is_some()) {
+        self.finish_removals_from(writer, job, table, rows)?;
+        if Some(table) == removals::table_of(&job.specs)
+            && job.applied_state.format >= StateFormat::V4
+        {
+            rows = self.removals.collect(writer, rows, job.applied_state.applied_index())?;
+        }
+        if rows.is_empty() { Ok(()) } else { writer.write_sorted(table, rows) }
+    }
+
+    /// No row may be put at or below a key that awaits removal (see `removals`), so this finishes those removals.
+    /// That is rare: a state machine only appends to their table, except in a repair.
+    fn finish_removals_from(
+        &mut self,
+        writer: &mut RowWriter<'_>,
+        job: &Job,
+        table: TableId,
+        rows: &[Row<'_>],
+    ) -> Result<(), StorageError> {
+        if Some(table) == removals::table_of(&job.specs)
+            && let Some((key, _)) = rows.iter().find(|(_, value)| value.is_some())
+        {
             while self.removals.reach(key) {
                 self.removals.remove_slice(writer, table, usize::MAX)?;
             }
         }
-        if !layer.is_batch() {
-            return writer.write(table, rows.into_iter());
-        }
-        let mut rows = &rows[..];
-        if has_removals && job.applied_state.format >= StateFormat::V4 {
-            rows = self.removals.collect(writer, rows, job.applied_state.applied_index())?;
-        }
-        if rows.is_empty() { Ok(()) } else { writer.write_sorted(table, rows) }
+        Ok(())
     }
 }

@@ -16,6 +16,7 @@ use super::file_writer::{Job, Write, Written};
 use super::job_queue::Kind;
 use super::row_writer::SEARCH_WORK_BYTES;
 use super::saved_derived::Update;
+use super::spill::Counts;
 use super::write_buffer::Batch;
 use super::{Size, State, Writes, removals};
 use crate::{AppliedState, StateFormat, StorageError};
@@ -60,18 +61,19 @@ impl State {
         applied_state: &AppliedState,
     ) -> Result<(), StorageError> {
         let batch = self.durable_part(writes, applied_state.applied_index())?;
-        let put_rows = (batch.rows - batch.deleted_rows) as u64;
+        let Counts { rows, deleted_rows, bytes, put_bytes } = batch.counts;
+        let put_rows = (rows - deleted_rows) as u64;
         self.put.rows += put_rows;
-        self.put.bytes += batch.put_bytes as u64;
+        self.put.bytes += put_bytes as u64;
         if self.stored.removals().is_empty() {
             self.reclaim.put_at_slice = self.put;
         }
-        self.budget.note_put(batch.put_bytes as u64 + put_rows * Size::ROW_BYTES);
-        self.written_bytes += batch.bytes;
-        if !self.buffer.has_room(batch.rows, batch.bytes) {
+        self.budget.note_put(put_bytes as u64 + put_rows * Size::ROW_BYTES);
+        self.written_bytes += bytes;
+        if writes.has_spilled() || !self.buffer.has_room(rows, bytes) {
             return self.write_file(Write::Rows, Some(batch), applied_state.clone());
         }
-        self.reclaim.rewritten_bytes += (batch.deleted_rows * SEARCH_WORK_BYTES) as u64;
+        self.reclaim.rewritten_bytes += (deleted_rows * SEARCH_WORK_BYTES) as u64;
         // The quota must see at once what a compaction has freed.
         let mut deleted_bytes = 0;
         for (table, rows) in batch.tables() {
@@ -87,32 +89,18 @@ impl State {
     }
 
     fn durable_part(&self, writes: &Arc<Writes>, index: u64) -> Result<Batch, StorageError> {
-        let mut batch = Batch {
-            writes: writes.clone(),
-            tables: Vec::new(),
-            index,
-            rows: 0,
-            deleted_rows: 0,
-            bytes: 0,
-            put_bytes: 0,
-        };
+        let mut batch =
+            Batch { writes: writes.clone(), tables: Vec::new(), index, counts: Counts::default() };
         for (at, (table, rows)) in writes.tables.iter().enumerate() {
-            if rows.is_empty() || self.is_derived(*table) {
+            if rows.is_empty() && !writes.has_spilled() || self.is_derived(*table) {
                 continue;
             }
-            if !self.specs.iter().any(|spec| spec.id == *table) {
+            let counts = writes.counts(*table);
+            if counts.rows > 0 && !self.specs.iter().any(|spec| spec.id == *table) {
                 return Err(StorageError::NoTable(*table));
             }
-            batch.tables.push(at);
-            batch.rows += rows.len();
-            for (key, value) in rows {
-                let bytes = key.len() + value.as_ref().map_or(0, |value| value.len());
-                batch.bytes += bytes;
-                match value {
-                    Some(_) => batch.put_bytes += bytes,
-                    None => batch.deleted_rows += 1,
-                }
-            }
+            batch.tables.extend((!rows.is_empty()).then_some(at));
+            batch.counts = batch.counts + counts;
         }
         Ok(batch)
     }
@@ -171,6 +159,7 @@ impl State {
             specs: self.specs.clone(),
             in_use: self.usage.in_use.clone(),
             budget: self.budget.clone(),
+            spilled: batch.as_ref().and_then(|batch| batch.writes.spilled.clone()),
             layers: self.buffer.seal(batch),
             derived,
             applied_state,
@@ -187,12 +176,15 @@ impl State {
         let collected = if collects { removals::table_of(&self.specs) } else { None };
         let others = batch.tables().filter(|(table, _)| Some(*table) != collected);
         let removed = others.flat_map(|(_, rows)| rows).filter(|(_, value)| value.is_none());
-        let memory_bytes = batch.writes.bytes() + batch.writes.rows().count() * ROW_HANDLE_BYTES;
+        let memory_bytes = batch.writes.bytes() + batch.writes.rows() * ROW_HANDLE_BYTES;
         memory_bytes + removed.count() * SEARCH_WORK_BYTES
     }
 
     /// Waits for the oldest job, as long as there is one and the condition holds.
-    fn wait_while(&mut self, condition: impl Fn(&Self) -> bool) -> Result<(), StorageError> {
+    pub(super) fn wait_while(
+        &mut self,
+        condition: impl Fn(&Self) -> bool,
+    ) -> Result<(), StorageError> {
         while condition(self)
             && let Some((kind, written)) = self.queue.pop()
         {

@@ -7,6 +7,23 @@ use bytes::Bytes;
 use crate::StorageError;
 use crate::tables::Visit;
 
+/// The write of a row.
+pub(super) trait Write {
+    fn key(&self) -> &[u8];
+    /// `None` for a deletion.
+    fn value(&self) -> Option<&[u8]>;
+}
+
+impl Write for (&[u8], Option<&[u8]>) {
+    fn key(&self) -> &[u8] {
+        self.0
+    }
+
+    fn value(&self) -> Option<&[u8]> {
+        self.1
+    }
+}
+
 /// Visits the rows of a range in order. A row in `written` (`None` for a deletion) hides the row
 /// with the same key in `below`. `written` ascends; `below` must descend if `reverse` is set.
 pub(super) fn scan<'a>(
@@ -16,9 +33,9 @@ pub(super) fn scan<'a>(
     visit: Visit<'_>,
 ) -> Result<(), StorageError> {
     if reverse {
-        merge(written.rev(), |next, key| next >= key, below, visit)
+        merge(written.rev(), true, below, visit)
     } else {
-        merge(written, |next, key| next <= key, below, visit)
+        merge(written, false, below, visit)
     }
 }
 
@@ -48,32 +65,33 @@ pub(super) fn within<'r, V>(
     &rows[first..end]
 }
 
-fn merge<'a>(
-    written: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
-    is_due: impl Fn(&[u8], &[u8]) -> bool,
+/// Like `scan`, for writes that are in the order of the scan.
+pub(super) fn merge(
+    written: impl Iterator<Item = impl Write>,
+    reverse: bool,
     below: impl FnOnce(Visit<'_>) -> Result<(), StorageError>,
     visit: Visit<'_>,
 ) -> Result<(), StorageError> {
+    let is_due = |next: &[u8], key: &[u8]| if reverse { next >= key } else { next <= key };
     let mut written = written.peekable();
     let mut flow = ControlFlow::Continue(());
     below(&mut |key, value| {
-        while let Some((next, row)) = written.next_if(|(next, _)| is_due(next, key)) {
-            if let Some(row) = row {
-                flow = visit(next, row);
+        while let Some(next) = written.next_if(|next| is_due(next.key(), key)) {
+            if let Some(row) = next.value() {
+                flow = visit(next.key(), row);
             }
-            if next == key || flow.is_break() {
+            if next.key() == key || flow.is_break() {
                 return flow;
             }
         }
         flow = visit(key, value);
         flow
     })?;
-    for (key, row) in written {
-        if flow.is_break() {
-            break;
-        }
-        if let Some(row) = row {
-            flow = visit(key, row);
+    while flow.is_continue()
+        && let Some(next) = written.next()
+    {
+        if let Some(row) = next.value() {
+            flow = visit(next.key(), row);
         }
     }
     Ok(())

@@ -48,18 +48,19 @@ mod saved_derived;
 mod scrub;
 mod size;
 pub mod snapshot;
+mod spill;
 mod table_writes;
 mod value;
 mod view;
 mod write_behind;
 mod write_buffer;
+mod writes;
 
 use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use instar_env::Bug;
 use instar_env::mpsc::{self, Receiver, SyncSender};
 use redb::Durability;
@@ -69,11 +70,12 @@ use self::catch_panic::{GuardedDatabase, guarded, unguarded};
 use self::database::{FILE, Prepared, check_database, failed, open_state, prepare, read};
 pub use self::defragment::Defragmentation;
 use self::defragment::DirtyKeys;
-use self::derived::{DerivedTable, RowSet};
-use self::file_writer::{FileWriter, Write};
+use self::derived::{DerivedTable, RowSet, packed_table};
+pub use self::derived::{KeySet, KeySetBuilder};
+use self::file_writer::{FileWriter, Write, wait_for_room};
 use self::free_pages::Search;
 use self::job_queue::{JobQueue, Kind};
-pub use self::overlay::{Overlay, Savepoint, Writes};
+pub use self::overlay::{Overlay, Savepoint};
 use self::pages::DamageListener;
 pub use self::rebuild::Rebuild;
 use self::reclaim::Reclaim;
@@ -85,6 +87,7 @@ use self::size::{DiskUsage, Totals};
 use self::view::Stored;
 pub use self::view::{View, Views};
 use self::write_buffer::WriteBuffer;
+pub use self::writes::Writes;
 use crate::budget::{DataFile, Purpose};
 use crate::limits;
 use crate::tables::{TableId, TableKind, TableSpec};
@@ -316,7 +319,9 @@ impl State {
         let writes = Arc::new(writes);
         let view = self.unless_failed(|state| {
             state.write_durable(&writes, &applied_state)?;
-            state.write_derived(&writes, applied_state.revision);
+            state.write_derived(&writes, applied_state.revision)?;
+            // Views can read spilled rows only from the file.
+            state.wait_while(|_| writes.has_spilled())?;
             state.refresh(applied_state);
             state.views.publish(state.latest.clone());
             // Only a running defragmentation holds the keys too.
@@ -324,7 +329,7 @@ impl State {
             if let Some(written) = &state.written
                 && !Bug::DefragmentationLosesWrites.is_planted()
             {
-                written.note(&writes, |table| !state.is_derived(table));
+                written.note(&writes, |table| !state.is_derived(table))?;
             }
             if state.saver.is_full() {
                 state.flush(Write::Rows)?;
@@ -357,7 +362,7 @@ impl State {
             let written = writes.tables.iter().find(|(id, _)| id == table);
             if let Some((key, value)) = written.and_then(|(_, rows)| rows.last()) {
                 assert_eq!(
-                    derived.rows.get(key),
+                    derived.rows.get(key, <[u8]>::to_vec).as_deref(),
                     value.as_deref(),
                     "a derived row was not written"
                 );
@@ -375,7 +380,7 @@ impl State {
         self.check_writable()?;
         let applied_state = self.latest.applied_state().clone();
         let empty = empty_derived(self.specs.iter(), applied_state.revision);
-        let Rebuild(view) = fill(Rebuild(self.view_with(&empty, applied_state)))?;
+        let Rebuild { view, .. } = fill(Rebuild::new(self.view_with(&empty, applied_state)))?;
         self.saver.start();
         self.publish_derived(view.derived());
         if cfg!(debug_assertions) {
@@ -391,7 +396,8 @@ impl State {
         self.unless_failed(|state| {
             let ids: Vec<TableId> = state.derived.iter().map(|(id, _)| *id).collect();
             let applied_state = state.latest.applied_state();
-            let loaded = state.saver.load(&state.stored, applied_state, &ids)?;
+            let loaded =
+                state.saver.load(&state.stored, applied_state, &ids, packed_table(&state.specs))?;
             let Some(sets) = loaded else { return Ok(false) };
             let tables =
                 sets.into_iter().map(|rows| DerivedTable::new(rows, applied_state.revision));
@@ -535,9 +541,7 @@ impl State {
     ) -> Result<T, StorageError> {
         self.check_writable()?;
         let result = guarded(FILE, || {
-            let extra_bytes =
-                || if self.budget.has_waiting_writes() { limits::FULL_DISK_QUEUE_BYTES } else { 0 };
-            unguarded(|| self.database.file().wait_for_room_with(extra_bytes)).map_err(failed)?;
+            wait_for_room(&self.database, &self.budget)?;
             write(self)
         });
         let result = result.map_err(|error| self.database.pages().explain(error));
@@ -551,25 +555,22 @@ impl State {
         self.derived.iter().any(|(id, _)| *id == table)
     }
 
-    fn write_derived(&mut self, writes: &Writes, revision: u64) {
+    fn write_derived(&mut self, writes: &Writes, revision: u64) -> Result<(), StorageError> {
         let revision_before = self.latest.applied_state().revision;
-        let tables = writes.tables.iter().filter(|(table, _)| self.is_derived(*table));
-        let rows = tables.flat_map(|(_, rows)| rows);
-        let bytes = rows.map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+        let bytes: usize = self.derived.iter().map(|(table, _)| writes.counts(*table).bytes).sum();
+        let share_bytes = self.latest.size().derived_bytes / limits::DERIVED_BATCH_DIVISOR;
         // The saved tables only speed up a start, so they never use the reserve.
         let most_bytes =
-            self.budget.room_for(DataFile::State).min(limits::DERIVED_BATCH_BYTES as u64);
-        if bytes.sum::<usize>() as u64 > most_bytes && self.saver.is_started() {
+            self.budget.room_for(DataFile::State).min(share_bytes.max(limits::DERIVED_BATCH_BYTES));
+        if bytes as u64 > most_bytes && self.saver.is_started() {
             self.saver.start();
         }
-        for (table, rows) in writes.tables.iter().filter(|(_, rows)| !rows.is_empty()) {
-            let Some((_, derived)) = self.derived.iter_mut().find(|(id, _)| id == table) else {
-                continue;
-            };
-            let rows = rows.iter().map(|(key, value)| (&key[..], value.as_deref()));
-            rows.clone().for_each(|(key, value)| self.saver.record((*table, key, value)));
-            derived.write(rows, revision_before, revision);
+        for (table, derived) in &mut self.derived {
+            writes.visit(*table, |key, value| self.saver.record((*table, key, value)))?;
+            let is_packed = || packed_table(&self.specs) == Some(*table);
+            writes.apply_to(*table, derived, (revision_before, revision), is_packed)?;
         }
+        Ok(())
     }
 
     fn publish_derived(&mut self, derived: Vec<(TableId, DerivedTable)>) {

@@ -2,7 +2,8 @@
 //!
 //! If a batch traps, its overlay is dropped and the state is unaffected. Each table's writes are in
 //! one ordered map, with a separate undo log for the current entry, so reading one's own writes
-//! takes one lookup.
+//! takes one lookup. Only deletes can write more than their requests hold, so after many deletions the
+//! maps are spilled (`spill`).
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -10,18 +11,27 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::derived::Leaf;
+use super::derived::{KeySet, KeySetBuilder, Leaf};
+use super::layers::{self, Write};
+use super::spill::Spilled;
 use super::table_writes::{TableWrites, Written};
+use super::writes::Writes;
 use crate::limits;
 use crate::tables::{
     Checksum, ChecksumRequest, TableId, TableKind, Tables, Visit, VisitValue, bounds, get_each,
 };
 use crate::{StorageError, View};
 
+/// Lower in this crate's tests, so that their batches spill.
+const SPILL_DELETIONS: usize = if cfg!(test) { 7 } else { limits::SPILL_DELETIONS };
+
 /// A batch in progress.
 pub struct Overlay {
     base: Arc<View>,
     tables: Vec<(TableId, TableWrites)>,
+    spilled: Spilled,
+    /// The number of deletions since the last spill, and the size of their keys.
+    deleted: (usize, usize),
     /// The sequence number of the current entry within the batch.
     entry: u64,
     /// The rows that were replaced, in order: by the current entry, and by all entries since the
@@ -43,28 +53,10 @@ pub struct Overlay {
 
 /// A position between two entries of an [`Overlay`], to which it can be rolled back.
 #[derive(Debug, Clone, Copy)]
-pub struct Savepoint(usize);
-
-/// The writes of a whole batch.
-#[derive(Clone)]
-pub struct Writes {
-    pub(super) tables: Vec<(TableId, Vec<(Bytes, Option<Bytes>)>)>,
-    /// The applied index of the view that the batch started from.
-    pub(super) base_index: u64,
-}
-
-impl Writes {
-    /// Iterates over `(table, key, value)`. The value is `None` for a deletion.
-    pub fn rows(&self) -> impl Iterator<Item = (TableId, &Bytes, Option<&Bytes>)> {
-        self.tables.iter().flat_map(|(table, rows)| {
-            rows.iter().map(move |(key, value)| (*table, key, value.as_ref()))
-        })
-    }
-
-    /// The total size of keys and values.
-    pub fn bytes(&self) -> usize {
-        self.rows().map(|(_, key, value)| key.len() + value.map_or(0, Bytes::len)).sum()
-    }
+pub struct Savepoint {
+    /// The position in the undo log.
+    position: usize,
+    entry: u64,
 }
 
 const PUT: u8 = 1;
@@ -76,6 +68,8 @@ impl Overlay {
         Self {
             base,
             tables,
+            spilled: Spilled::default(),
+            deleted: (0, 0),
             entry: 0,
             undo: Vec::new(),
             entry_start: 0,
@@ -88,9 +82,14 @@ impl Overlay {
         }
     }
 
-    /// The number of distinct rows that the batch has put or deleted.
+    /// The number of distinct rows that the batch has put or deleted. After a spill, one may count twice.
     pub fn rows_written(&self) -> usize {
-        self.tables.iter().map(|(_, writes)| writes.len()).sum()
+        self.tables.iter().map(|(id, writes)| writes.len() + self.spilled.counts(*id).rows).sum()
+    }
+
+    /// Whether the batch has deleted so many rows that some are no longer in memory.
+    pub fn has_spilled(&self) -> bool {
+        !self.spilled.is_empty()
     }
 
     /// The view that the batch started from.
@@ -105,15 +104,35 @@ impl Overlay {
     }
 
     pub fn delete(&mut self, table: TableId, key: &[u8]) -> Result<(), StorageError> {
-        self.write_deletion(table, key).map(drop)
+        self.write_deletion(table, key)?;
+        self.count_deletion(key);
+        Ok(())
     }
 
     /// Like `delete`. Returns whether the row existed, and the current entry had not written it.
     pub fn remove(&mut self, table: TableId, key: &[u8]) -> Result<bool, StorageError> {
         let entry = self.entry;
-        match self.write_deletion(table, key)? {
-            Some(before) => Ok(before.entry != entry && before.value.is_some()),
-            None => self.base_has(table, key),
+        let existed = match self.write_deletion(table, key)? {
+            Some(before) => before.entry != entry && before.value.is_some(),
+            None => match self.spilled.get(table, key)? {
+                Some(before) => before.entry() != entry && before.value().is_some(),
+                None => self.base_has(table, key)?,
+            },
+        };
+        self.spilled.hash_searched_runs(table)?;
+        self.count_deletion(key);
+        Ok(existed)
+    }
+
+    /// Spills all rows if that is due.
+    fn count_deletion(&mut self, key: &[u8]) {
+        let (rows, key_bytes) = self.deleted;
+        self.deleted = (rows + 1, key_bytes + key.len());
+        if rows >= SPILL_DELETIONS || key_bytes >= limits::SPILL_KEY_BYTES {
+            for (table, writes) in &mut self.tables {
+                self.spilled.add(*table, &writes.take(), self.base.budget());
+            }
+            self.deleted = (0, 0);
         }
     }
 
@@ -130,7 +149,7 @@ impl Overlay {
         let Some(leaf) = self.base.leaf(table, key)? else {
             return Ok(self.base.value_bytes(table, key)?.is_some());
         };
-        self.next_row = leaf.find(key).ok().map(|at| (table, leaf.clone(), at + 1));
+        self.next_row = leaf.find(key).ok().map(|at| (table, leaf.into_owned(), at + 1));
         Ok(self.next_row.is_some())
     }
 
@@ -148,24 +167,30 @@ impl Overlay {
         })?;
         let count = keys.len() as u64;
         for key in keys {
-            self.hash_write(DELETE, table, &key, &[]);
-            self.write(table, key, None)?;
+            self.delete(table, &key)?;
         }
         Ok(count)
     }
 
     /// Whether the current entry has put or deleted this row.
-    pub fn wrote(&self, table: TableId, key: &[u8]) -> bool {
-        let written = self.writes(table).ok().and_then(|writes| writes.get(key));
-        written.is_some_and(|written| written.entry == self.entry)
+    pub fn wrote(&self, table: TableId, key: &[u8]) -> Result<bool, StorageError> {
+        let entry = match self.writes(table)?.get(key) {
+            Some(written) => Some(written.entry),
+            None => self.spilled.get(table, key)?.map(|row| row.entry()),
+        };
+        Ok(entry == Some(self.entry))
     }
 
-    /// The keys under a prefix that the current entry has put or deleted, in order.
-    pub fn written_keys(&self, table: TableId, prefix: &[u8]) -> impl Iterator<Item = &Bytes> {
-        let from = (Bound::Included(prefix), Bound::Unbounded);
-        let rows = self.writes(table).into_iter().flat_map(move |it| it.range(from));
-        let rows = rows.take_while(move |(key, _)| key.starts_with(prefix));
-        rows.filter(|(_, written)| written.entry == self.entry).map(|(key, _)| key)
+    /// The keys under a prefix that the current entry has put or deleted.
+    pub fn written_keys(&self, table: TableId, prefix: &[u8]) -> Result<KeySet, StorageError> {
+        let mut keys = KeySetBuilder::default();
+        self.visit_writes(table, (Bound::Included(prefix), Bound::Unbounded), |key, entry, _| {
+            if entry == self.entry && key.starts_with(prefix) {
+                keys.insert(key);
+            }
+            Ok(())
+        })?;
+        Ok(keys.finish())
     }
 
     /// Whether the current entry has written nothing.
@@ -182,38 +207,40 @@ impl Overlay {
 
     /// Rolls back the writes of the current entry.
     pub fn discard_entry(&mut self) {
-        self.roll_back(Savepoint(self.entry_start));
+        self.roll_back(Savepoint { position: self.entry_start, entry: self.entry });
     }
 
     /// The position before the current entry.
     pub fn savepoint(&mut self) -> Savepoint {
         self.has_savepoints = true;
-        Savepoint(self.entry_start)
+        Savepoint { position: self.entry_start, entry: self.entry }
     }
 
-    /// The rows that were put since the savepoint and still exist, in no order. One may come twice.
-    pub fn puts_since(
+    /// Visits the rows that were put since the savepoint and still exist. One may come twice.
+    pub fn visit_puts_since(
         &self,
-        Savepoint(position): Savepoint,
-    ) -> impl Iterator<Item = (TableId, &[u8], &[u8])> {
-        let recorded = self.undo[position..]
-            .iter()
-            .filter_map(|(table, key, _)| Some((*table, key, self.writes(*table).ok()?.get(key)?)));
-        let first_large = self.large_entries.iter().find(|(_, start)| *start >= position);
-        let omitted = first_large.into_iter().flat_map(|(first, _)| {
-            let rows = self.tables.iter().flat_map(|(table, writes)| {
-                let rows = writes.range((Bound::Unbounded, Bound::Unbounded));
-                rows.map(|(key, written)| (*table, key, written))
-            });
-            rows.filter(|(.., written)| written.entry >= *first)
-        });
-        let rows = recorded.chain(omitted);
-        rows.filter_map(|(table, key, written)| Some((table, &key[..], written.value.as_deref()?)))
+        Savepoint { position, .. }: Savepoint,
+        mut visit: impl FnMut(TableId, &[u8], &[u8]) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        for (table, key, _) in &self.undo[position..] {
+            let mut visited = Ok(());
+            self.get(*table, key, &mut |value| visited = visit(*table, key, value))?;
+            visited?;
+        }
+        let Some((first, _)) = self.large_entries.iter().find(|(_, start)| *start >= position)
+        else {
+            return Ok(());
+        };
+        self.tables.iter().try_for_each(|(table, _)| {
+            self.visit_writes(*table, (Bound::Unbounded, Bound::Unbounded), |key, entry, value| {
+                value.filter(|_| entry >= *first).map_or(Ok(()), |value| visit(*table, key, value))
+            })
+        })
     }
 
     /// Undoes all writes since the savepoint, and returns whether there were any. Later savepoints
     /// become invalid.
-    pub fn roll_back(&mut self, Savepoint(position): Savepoint) -> bool {
+    pub fn roll_back(&mut self, Savepoint { position, entry }: Savepoint) -> bool {
         debug_assert!(position <= self.entry_start, "the savepoint was already rolled back");
         let has_writes = position < self.undo.len();
         for (table, key, before) in self.undo.drain(position..).rev() {
@@ -230,6 +257,7 @@ impl Overlay {
                 writes.remove_from_entry(entry);
             }
         }
+        self.spilled.remove_from_entry(entry);
         self.begin_entry();
         has_writes
     }
@@ -237,7 +265,8 @@ impl Overlay {
     pub fn into_writes(self) -> Writes {
         let tables =
             self.tables.into_iter().map(|(table, writes)| (table, writes.into_rows())).collect();
-        Writes { tables, base_index: self.base.applied_state().applied_index() }
+        let spilled = (!self.spilled.is_empty()).then(|| Arc::new(self.spilled));
+        Writes { tables, spilled, base_index: self.base.applied_state().applied_index() }
     }
 
     fn begin_entry(&mut self) {
@@ -303,6 +332,26 @@ impl Overlay {
         Ok(self.undo.last().and_then(|(_, _, before)| before.as_ref()))
     }
 
+    /// Visits the key, the entry and the value of the newest write of each row in a range, in order.
+    fn visit_writes(
+        &self,
+        table: TableId,
+        range: (Bound<&[u8]>, Bound<&[u8]>),
+        mut visit: impl FnMut(&[u8], u64, Option<&[u8]>) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let mut newer = self.writes(table)?.range(range).peekable();
+        for row in self.spilled.rows(table, range, false) {
+            let row = row?;
+            while let Some((key, written)) = newer.next_if(|(key, _)| key[..] < *row.key()) {
+                visit(key, written.entry, written.value.as_deref())?;
+            }
+            if newer.peek().is_none_or(|(key, _)| key[..] != *row.key()) {
+                visit(row.key(), row.entry(), row.value())?;
+            }
+        }
+        newer.try_for_each(|(key, written)| visit(key, written.entry, written.value.as_deref()))
+    }
+
     fn writes(&self, table: TableId) -> Result<&TableWrites, StorageError> {
         let found = self.tables.iter().find(|(id, _)| *id == table);
         found.map(|(_, writes)| writes).ok_or(StorageError::NoTable(table))
@@ -322,7 +371,10 @@ impl Tables for Overlay {
                 Ok(true)
             }
             Some(Written { value: None, .. }) => Ok(false),
-            None => self.base.get(table, key, visit),
+            None => match self.spilled.get(table, key)? {
+                Some(row) => Ok(row.value().map(visit).is_some()),
+                None => self.base.get(table, key, visit),
+            },
         }
     }
 
@@ -336,11 +388,19 @@ impl Tables for Overlay {
     ) -> Result<(), StorageError> {
         let writes = self.writes(table)?;
         let Some(range) = bounds(start, end) else { return Ok(()) };
-        if writes.is_empty() {
-            return self.base.scan(table, start, end, reverse, visit);
+        let base = |visit: Visit<'_>| self.base.scan(table, start, end, reverse, visit);
+        if !self.spilled.has(table) {
+            return if writes.is_empty() {
+                base(visit)
+            } else {
+                writes.scan(range, reverse, base, visit)
+            };
         }
-        let below = |visit: Visit<'_>| self.base.scan(table, start, end, reverse, visit);
-        writes.scan(range, reverse, below, visit)
+        let mut read = Ok(());
+        let spilled = self.spilled.rows(table, range, reverse);
+        let spilled = spilled.map_while(|row| row.map_err(|error| read = Err(error)).ok());
+        writes.scan(range, reverse, |visit| layers::merge(spilled, reverse, base, visit), visit)?;
+        read
     }
 
     fn count_up_to(
@@ -350,14 +410,14 @@ impl Tables for Overlay {
         end: &[u8],
         limit: u64,
     ) -> Result<u64, StorageError> {
-        let writes = self.writes(table)?;
-        let Some(range) = bounds(start, end) else { return Ok(0) };
+        let Some(range) = bounds(start, end) else { return self.writes(table).map(|_| 0) };
         let mut added = 0;
         let mut replaced = 0;
-        for (key, written) in writes.range(range) {
-            added += u64::from(written.value.is_some());
+        self.visit_writes(table, range, |key, _, value| {
+            added += u64::from(value.is_some());
             replaced += u64::from(self.base.get(table, key, &mut |_| ())?);
-        }
+            Ok(())
+        })?;
         let enough = limit.saturating_add(replaced);
         let stored = self.base.count_up_to(table, start, end, enough)?;
         Ok(stored + added - replaced)
@@ -370,7 +430,9 @@ impl Tables for Overlay {
     ) -> Result<Checksum, StorageError> {
         let writes = self.writes(table)?;
         match bounds(request.start, request.end) {
-            Some(range) if writes.range(range).next().is_some() => request.by_scan(self, table),
+            Some(range) if self.spilled.has(table) || writes.range(range).next().is_some() => {
+                request.by_scan(self, table)
+            }
             _ => self.base.checksum(table, request),
         }
     }
@@ -382,7 +444,7 @@ impl Tables for Overlay {
         key_length: usize,
         visit: VisitValue<'_>,
     ) -> Result<bool, StorageError> {
-        if self.writes(table)?.is_empty() {
+        if self.writes(table)?.is_empty() && !self.spilled.has(table) {
             return self.base.get_many(table, keys, key_length, visit);
         }
         get_each(self, table, keys.chunks_exact(key_length.max(1)), visit)

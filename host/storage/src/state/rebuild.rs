@@ -7,25 +7,60 @@ use std::ops::ControlFlow;
 
 use super::derived::RowSet;
 use super::view::View;
-use crate::StorageError;
 use crate::tables::{TableId, TableKind, Tables, Visit};
+use crate::{StorageError, limits};
 
 /// A private view with writable derived tables.
-pub struct Rebuild(pub(super) View);
+pub struct Rebuild {
+    pub(super) view: View,
+    packed_table: Option<TableId>,
+    /// The latest puts to that table whose keys ascend, as those of a large delete do.
+    ascending: Ascending,
+}
+
+#[derive(Default)]
+struct Ascending {
+    first: Vec<u8>,
+    last: Vec<u8>,
+    rows: usize,
+}
+
+impl Ascending {
+    fn note_put(&mut self, key: &[u8], table: &mut RowSet) {
+        if self.rows == limits::PACKED_ASCENDING_ROWS {
+            table.pack(&self.first, &self.last);
+            self.rows = 0;
+        }
+        if self.rows == 0 || *key < *self.last {
+            key.clone_into(&mut self.first);
+            self.rows = 0;
+        }
+        key.clone_into(&mut self.last);
+        self.rows += 1;
+    }
+}
 
 impl Rebuild {
+    pub(super) fn new(view: View) -> Self {
+        Self { packed_table: view.packed_table(), view, ascending: Ascending::default() }
+    }
+
     /// The durable rows of a view, with empty derived tables.
     pub fn empty(view: &View) -> Self {
-        Self(view.without_derived())
+        Self::new(view.without_derived())
     }
 
     /// A view's derived tables as they are, for a copy of its state.
     pub fn copied(view: &View) -> Self {
-        Self(view.copy())
+        Self::new(view.copy())
     }
 
     pub fn put(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        self.rows(table)?.put(key, value);
+        let rows = self.view.derived_mut(table).ok_or(StorageError::NoTable(table))?;
+        rows.put(key, value);
+        if self.packed_table == Some(table) {
+            self.ascending.note_put(key, rows);
+        }
         Ok(())
     }
 
@@ -51,7 +86,7 @@ impl Rebuild {
     }
 
     fn rows(&mut self, table: TableId) -> Result<&mut RowSet, StorageError> {
-        self.0.derived_mut(table).ok_or(StorageError::NoTable(table))
+        self.view.derived_mut(table).ok_or(StorageError::NoTable(table))
     }
 }
 
@@ -62,7 +97,7 @@ impl Tables for Rebuild {
         key: &[u8],
         visit: &mut dyn FnMut(&[u8]),
     ) -> Result<bool, StorageError> {
-        self.0.get(table, key, visit)
+        self.view.get(table, key, visit)
     }
 
     fn scan(
@@ -73,7 +108,7 @@ impl Tables for Rebuild {
         reverse: bool,
         visit: Visit<'_>,
     ) -> Result<(), StorageError> {
-        self.0.scan(table, start, end, reverse, visit)
+        self.view.scan(table, start, end, reverse, visit)
     }
 
     fn count_up_to(
@@ -83,10 +118,10 @@ impl Tables for Rebuild {
         end: &[u8],
         limit: u64,
     ) -> Result<u64, StorageError> {
-        self.0.count_up_to(table, start, end, limit)
+        self.view.count_up_to(table, start, end, limit)
     }
 
     fn kind(&self, table: TableId) -> Option<TableKind> {
-        self.0.kind(table)
+        self.view.kind(table)
     }
 }

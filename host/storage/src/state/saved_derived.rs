@@ -107,6 +107,7 @@ impl Saver {
         stored: &Stored,
         applied_state: &AppliedState,
         ids: &[TableId],
+        packed_table: Option<TableId>,
     ) -> Result<Option<Vec<RowSet>>, StorageError> {
         if self.is_started || self.saved_at != Some(checksum(applied_state)) {
             return Ok(None);
@@ -126,7 +127,8 @@ impl Saver {
             Ok(changes)
         })?;
         let of_table = |at: usize| sorted.iter().flat_map(|part| &part[at]).copied().collect();
-        let builders: Vec<_> = (0..ids.len()).map(of_table).map(RowSetBuilder::new).collect();
+        let builder = |at: usize| RowSetBuilder::new(of_table(at), packed_table == Some(ids[at]));
+        let builders: Vec<_> = (0..ids.len()).map(builder).collect();
         drop(sorted);
         let slices = read_records(stored, complete, SLICE, |slice| {
             let rows = decode(&slice)?;

@@ -121,6 +121,11 @@ impl TableWrites {
         layers::scan(tree, reverse, |visit| layers::scan(run, reverse, below, visit), visit)
     }
 
+    /// Removes all writes, and returns them in ascending order.
+    pub(super) fn take(&mut self) -> Vec<(Bytes, Written)> {
+        merged(std::mem::take(&mut self.tree).into_iter(), self.run.drain(..)).collect()
+    }
+
     pub(super) fn into_rows(self) -> Vec<(Bytes, Option<Bytes>)> {
         let mut rows = Vec::with_capacity(self.len());
         let all = merged(self.tree.into_iter(), self.run.into_iter());

@@ -1,5 +1,6 @@
 //! Immutable point-in-time views of the state.
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, OnceLock};
@@ -12,15 +13,15 @@ use super::blocks::{BlockReader, Blocks, Marker, open_blocks};
 use super::buffered_rows::BufferedRows;
 use super::catch_panic::guarded;
 use super::database::{FILE, failed, table_name};
-use super::derived::{DerivedTable, Leaf, RowSet};
+use super::derived::{DerivedTable, Leaf, RowSet, packed_table};
 use super::file_rows::{FileRows, Rows};
-use super::overlay::Writes;
 use super::pages::VerifiedFile;
 use super::removals::{self, Removals};
 use super::row_writer::Contents;
 use super::size::{Size, Totals};
 use super::value::Value;
 use super::write_buffer::WriteBuffer;
+use super::writes::Writes;
 use crate::budget::{DiskBudget, Pin};
 use crate::tables::{
     Checksum, ChecksumRequest, PastCount, TableId, TableKind, TableSpec, Tables, Visit, VisitValue,
@@ -236,23 +237,35 @@ impl View {
 
     /// A private view with these writes, which it holds in memory. Its applied state and its size
     /// stay the same.
-    pub fn with_writes(&self, writes: &Writes) -> Arc<Self> {
+    pub fn with_writes(&self, writes: &Writes) -> Result<Arc<Self>, StorageError> {
         self.with_batch(writes, self.applied_state.clone())
     }
 
     /// Like `with_writes`, for writes that lead to another applied state.
-    pub fn with_batch(&self, writes: &Writes, applied_state: AppliedState) -> Arc<Self> {
+    pub fn with_batch(
+        &self,
+        writes: &Writes,
+        applied_state: AppliedState,
+    ) -> Result<Arc<Self>, StorageError> {
         let (before, after) = (self.applied_state.revision, applied_state.revision);
         let mut copy = Self { applied_state, ..self.copy() };
         for (id, table) in &mut copy.tables {
-            let Some((_, rows)) = writes.tables.iter().find(|(of, _)| of == id) else { continue };
-            let rows = rows.iter().map(|(key, value)| (&key[..], value.as_deref()));
             match table {
-                TableView::Durable(buffer) => rows.for_each(|(key, value)| buffer.set(key, value)),
-                TableView::Derived(derived) => derived.write(rows, before, after),
+                TableView::Durable(buffer) => {
+                    writes.visit(*id, |key, value| buffer.set(key, value))?
+                }
+                TableView::Derived(derived) => {
+                    writes.apply_to(*id, derived, (before, after), || {
+                        self.packed_table() == Some(*id)
+                    })?;
+                }
             }
         }
-        Arc::new(copy)
+        Ok(Arc::new(copy))
+    }
+
+    pub(super) fn packed_table(&self) -> Option<TableId> {
+        packed_table(&self.specs)
     }
 
     /// A copy whose derived tables are empty.
@@ -317,7 +330,7 @@ impl View {
         key: &[u8],
     ) -> Result<Option<usize>, StorageError> {
         match self.table(table)? {
-            Open::Derived(derived) => Ok(derived.rows.get(key).map(<[u8]>::len)),
+            Open::Derived(derived) => Ok(derived.rows.get(key, <[u8]>::len)),
             Open::Durable(rows, buffer) => match buffer.get(key) {
                 Some(written) => Ok(written.map(<[u8]>::len)),
                 None => self.stored.read(|| {
@@ -329,7 +342,11 @@ impl View {
     }
 
     /// The only leaf of a derived table that can have this key. `None` for a durable table.
-    pub(super) fn leaf(&self, table: TableId, key: &[u8]) -> Result<Option<&Leaf>, StorageError> {
+    pub(super) fn leaf(
+        &self,
+        table: TableId,
+        key: &[u8],
+    ) -> Result<Option<Cow<'_, Leaf>>, StorageError> {
         Ok(match self.table(table)? {
             Open::Derived(derived) => Some(derived.rows.leaf(key)),
             Open::Durable(..) => None,
@@ -417,20 +434,16 @@ impl Tables for View {
                     written.into_iter().for_each(visit);
                     return Ok(written.is_some());
                 }
-                return self.stored.read(|| match rows.get(key)? {
+                self.stored.read(|| match rows.get(key)? {
                     Some(value) => {
                         visit(self.stored.values().value(value.value())?);
                         Ok(true)
                     }
                     None => Ok(false),
-                });
+                })
             }
-            Open::Derived(derived) => match derived.rows.get(key) {
-                Some(value) => visit(value),
-                None => return Ok(false),
-            },
+            Open::Derived(derived) => Ok(derived.rows.get(key, visit).is_some()),
         }
-        Ok(true)
     }
 
     fn scan(

@@ -12,7 +12,8 @@ use bytes::Bytes;
 use instar_env::tunable;
 
 use super::buffered_rows::{BufferedRows, Layer, RowMap};
-use super::overlay::Writes;
+use super::spill::Counts;
+use super::writes::Writes;
 use crate::limits;
 use crate::tables::TableId;
 
@@ -47,14 +48,10 @@ struct Sealed {
 /// The durable writes of a batch.
 pub(super) struct Batch {
     pub(super) writes: Arc<Writes>,
-    /// The positions of the durable tables that it writes.
+    /// The positions of the durable tables whose rows are in memory.
     pub(super) tables: Vec<usize>,
     pub(super) index: u64,
-    pub(super) rows: usize,
-    pub(super) deleted_rows: usize,
-    /// The size of all its keys and values, and of those that it puts.
-    pub(super) bytes: usize,
-    pub(super) put_bytes: usize,
+    pub(super) counts: Counts,
 }
 
 impl Batch {
@@ -99,10 +96,9 @@ impl WriteBuffer {
                     .layers
                     .push((batch.writes.tables[at].0, Layer::Batch(batch.writes.clone(), at)));
             }
-            newest.rows += batch.rows - batch.deleted_rows;
-
-            newest.growth_bytes += batch.put_bytes as i64;
-            newest.deleted_at = (batch.deleted_rows > 0).then_some(batch.index);
+            newest.rows += batch.counts.rows - batch.counts.deleted_rows;
+            newest.growth_bytes += batch.counts.put_bytes as i64;
+            newest.deleted_at = (batch.counts.deleted_rows > 0).then_some(batch.index);
         }
         let layers = newest.layers.clone();
         sealed.push_back(newest);
@@ -131,9 +127,9 @@ impl WriteBuffer {
 
     /// Adds a small batch. `deleted_bytes` is the size of the rows that it deletes.
     pub(super) fn add(&mut self, batch: &Batch, deleted_bytes: usize) {
-        self.rows += batch.rows;
-        self.bytes += batch.bytes;
-        self.growth_bytes += batch.put_bytes as i64 - deleted_bytes as i64;
+        self.rows += batch.counts.rows;
+        self.bytes += batch.counts.bytes;
+        self.growth_bytes += batch.counts.put_bytes as i64 - deleted_bytes as i64;
         for (table, rows) in batch.tables() {
             let at = self.tables.iter().position(|(id, _)| id == table).unwrap_or_else(|| {
                 self.tables.push((*table, RowMap::default()));

@@ -109,8 +109,61 @@ fn write(overlay: &mut Overlay, model: &mut Model, random: &mut StdRng) {
         _ => {
             let value = vec![random.random(); random.random_range(0..5)];
             overlay.put(table, &key, &value).unwrap();
-            assert!(overlay.wrote(table, &key));
+            assert!(overlay.wrote(table, &key).unwrap());
             model.insert((table, key), value);
+        }
+    }
+}
+
+/// Long batches, which spill many times to a file, and return to savepoints between the spills.
+#[test]
+fn spilled_batches_match_the_model() {
+    let mut random = StdRng::seed_from_u64(seed());
+    let directory = tempfile::tempdir().unwrap();
+    let (path, cache) = (directory.path(), crate::limits::STATE_CACHE_BYTES);
+    let budget = crate::DiskBudget::open(path, &path.join("log"), None).unwrap();
+    let mut state = State::open_within(path, &files(), &specs(), cache..=cache, budget).unwrap();
+    state.write_in_background().unwrap();
+    let mut model = Model::new();
+    for batch in 1..40 {
+        let mut overlay = state.overlay();
+        let mut savepoints = Vec::new();
+        for _ in 0..12 {
+            savepoints.push((overlay.savepoint(), model.clone()));
+            let mut written = std::collections::BTreeSet::new();
+            for _ in 0..random.random_range(0..60) {
+                let row = (*TABLES.choose(&mut random).unwrap(), key(&mut random));
+                let is_first = written.insert(row.clone());
+                if random.random() {
+                    let existed = model.remove(&row).is_some();
+                    assert_eq!(overlay.remove(row.0, &row.1), Ok(existed && is_first));
+                } else {
+                    let value = vec![random.random(); 3];
+                    overlay.put(row.0, &row.1, &value).unwrap();
+                    model.insert(row, value);
+                }
+                compare(&overlay, &model, &mut random);
+            }
+            let under_a =
+                written.iter().filter(|(table, key)| *table == ROWS && key.starts_with(b"a"));
+            let keys = overlay.written_keys(ROWS, b"a").unwrap();
+            assert!(keys.keys_from(b"").eq(under_a.map(|(_, key)| key.clone())));
+            overlay.finish_entry();
+            if random.random_bool(0.3) {
+                let savepoint;
+                (savepoint, model) =
+                    savepoints.split_off(random.random_range(0..savepoints.len())).remove(0);
+                overlay.roll_back(savepoint);
+            }
+        }
+        let writes = overlay.into_writes();
+        let private = state.view().with_writes(&writes).unwrap();
+        let view = state.commit(writes, applied_state(batch)).unwrap();
+        let expected =
+            model.iter().map(|((table, key), value)| (*table, key.clone(), value.clone()));
+        for table in TABLES {
+            let expected = Vec::from_iter(expected.clone().filter(|(of, ..)| *of == table));
+            assert_eq!([rows_of(&*view, table), rows_of(&*private, table)], [&expected[..]; 2]);
         }
     }
 }
@@ -159,14 +212,14 @@ fn wrote_reports_only_the_current_entry() {
     let mut overlay = state.overlay();
     overlay.put(ROWS, b"a", b"1").unwrap();
     overlay.put(ROWS, b"b", b"1").unwrap();
-    assert!(overlay.wrote(ROWS, b"a") && !overlay.wrote(OTHER, b"a"));
+    assert!(overlay.wrote(ROWS, b"a").unwrap() && !overlay.wrote(OTHER, b"a").unwrap());
     overlay.delete(ROWS, b"b").unwrap();
-    assert!(overlay.wrote(ROWS, b"b"));
+    assert!(overlay.wrote(ROWS, b"b").unwrap());
     overlay.finish_entry();
-    assert!(!overlay.wrote(ROWS, b"a"));
+    assert!(!overlay.wrote(ROWS, b"a").unwrap());
     overlay.put(ROWS, b"a", b"2").unwrap();
     overlay.discard_entry();
-    assert!(!overlay.wrote(ROWS, b"a"));
+    assert!(!overlay.wrote(ROWS, b"a").unwrap());
     let mut value = Vec::new();
     overlay.get(ROWS, b"a", &mut |bytes| value = bytes.to_vec()).unwrap();
     assert_eq!(value, b"1");
@@ -278,7 +331,7 @@ fn private_view_changes_nothing() {
         overlay.delete(table, b"old").unwrap();
         overlay.put(table, b"new", b"value").unwrap();
     }
-    let private = private.with_writes(&overlay.into_writes());
+    let private = private.with_writes(&overlay.into_writes()).unwrap();
     for table in [ROWS, INDEX, NEW] {
         assert_eq!(rows_of(&*private, table), [(table, b"new".to_vec(), b"value".to_vec())]);
     }
@@ -303,7 +356,12 @@ fn puts_since_a_savepoint_are_all_listed() {
         (0..rows).for_each(|row| overlay.put(ROWS, &row.to_be_bytes(), b"").unwrap());
         overlay.delete(ROWS, &0u32.to_be_bytes()).unwrap();
         overlay.finish_entry();
-        let listed = overlay.puts_since(savepoint).map(|(_, key, _)| key.to_vec());
+        let mut listed = Vec::new();
+        let list = |_, key: &[u8], _: &[u8]| {
+            listed.push(key.to_vec());
+            Ok(())
+        };
+        overlay.visit_puts_since(savepoint, list).unwrap();
         let expected = (1..rows).map(|row| row.to_be_bytes().to_vec());
         assert!(std::collections::BTreeSet::from_iter(listed).into_iter().eq(expected), "{rows}");
     }

@@ -152,7 +152,9 @@ fn very_large_batch_is_saved_with_the_next_copy() {
         let (directory, mut random) = (scratch(), StdRng::seed_from_u64(seed()));
         let mut state = saved(directory.path(), &mut random);
         let mut overlay = state.overlay();
-        overlay.put(INDEX, b"large", &vec![7; crate::limits::DERIVED_BATCH_BYTES]).unwrap();
+        overlay
+            .put(INDEX, b"large", &vec![7; crate::limits::DERIVED_BATCH_BYTES as usize])
+            .unwrap();
         state.commit(overlay.into_writes(), applied_state(100)).unwrap();
         assert!(state.lacks_saved_derived());
         commit(&mut state, &mut random);

@@ -1,6 +1,7 @@
 //! One gateway call: converts JSON requests to gRPC messages, and the responses back to JSON.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -10,13 +11,17 @@ use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Request};
 use http_body_util::BodyExt;
 use hyper::body::Body;
+use instar_apply::Fields;
 use instar_config::logging;
+use instar_node::scheduler::{Refused, hold_until_sent};
+use instar_runtime::{ResponseMemory, Shortage};
 use percent_encoding::percent_decode_str;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::json::{self, Values};
 use super::routes::Route;
+use crate::backend::RequestError;
 use crate::grpc::call::parse_timeout;
 use crate::grpc::status::{Code, Status};
 use crate::grpc::wire::FRAME_PREFIX_BYTES;
@@ -98,6 +103,7 @@ pub(crate) struct GatewayCall {
     requests: SendStream<Bytes>,
     response: ResponseFuture,
     deadline: Deadline,
+    memory: Arc<ResponseMemory>,
 }
 
 /// When the call's `grpc-timeout` passes, if it has one.
@@ -144,7 +150,7 @@ impl GatewayCall {
         headers.insert("content-type", HeaderValue::from_static("application/grpc"));
         headers.insert("te", HeaderValue::from_static("trailers"));
         let (response, requests) = sender.send_request(head, false).map_err(broken)?;
-        Ok(GatewayCall { route, requests, response, deadline })
+        Ok(GatewayCall { route, requests, response, deadline, memory: loopback.memory.clone() })
     }
 
     /// Sends the single request. Anything after the first JSON value is ignored.
@@ -179,7 +185,7 @@ impl GatewayCall {
     }
 
     /// Runs a call that has one response.
-    pub(crate) async fn unary(mut self, mut source: Source) -> Result<Vec<u8>, Status> {
+    pub(crate) async fn unary(mut self, mut source: Source) -> Result<Bytes, Status> {
         if self.route.method.is_client_streaming() {
             self.send_upload(&mut source).await?
         } else {
@@ -187,11 +193,10 @@ impl GatewayCall {
         }
         source.skip_rest().await;
         let mut messages = Messages::of(self.response, self.deadline).await?;
-        let first = messages.next().await?;
+        let first = messages.next_json(self.route, &self.memory).await?;
         // The status follows the message.
         while messages.next().await?.is_some() {}
-        let first = first.ok_or_else(|| Status::new(Code::Internal, "empty response"))?;
-        json::encode(self.route.method.output(), first)
+        first.ok_or_else(|| Status::new(Code::Internal, "empty response"))
     }
 
     /// Runs a call that streams responses. It ends when the receiver is dropped.
@@ -213,7 +218,7 @@ impl GatewayCall {
             let _sending = sending;
             tokio::select! {
                 () = lines.closed() => {}
-                () = receive_all(route, messages, &lines) => {}
+                () = receive_all(route, messages, &self.memory, &lines) => {}
             }
         });
         Ok(receiver)
@@ -269,13 +274,15 @@ async fn send(requests: &mut SendStream<Bytes>, message: Option<Bytes>, is_last:
 async fn receive_all(
     route: &Route,
     messages: impl Future<Output = Result<Messages, Status>>,
+    memory: &Arc<ResponseMemory>,
     lines: &mpsc::Sender<Line>,
 ) {
     let received = async {
         let mut messages = messages.await?;
-        while let Some(message) = messages.next().await? {
-            let json = json::encode(route.method.output(), message)?;
-            if lines.send(Line::Result(json::result_line(&json))).await.is_err() {
+        while let Some(json) = messages.next_json(route, memory).await? {
+            // The line is a copy, which the claim of the JSON covers.
+            let line = hold_until_sent(json::result_line(&json), json);
+            if lines.send(Line::Result(line)).await.is_err() {
                 break;
             }
         }
@@ -306,9 +313,49 @@ impl Messages {
     /// # Errors
     /// The status of a failed call.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        self.next_checked(|_| Ok(())).await
+    }
+
+    /// The next message as JSON, which takes several times the message's memory.
+    async fn next_json(
+        &mut self,
+        route: &Route,
+        memory: &Arc<ResponseMemory>,
+    ) -> Result<Option<Bytes>, Status> {
+        let claim = memory.claim();
+        let take = |bytes| {
+            claim.take(bytes);
+            match claim.end_attempt() {
+                None => Ok(()),
+                Some(Shortage::Taken { .. }) => Err(RequestError::from(Refused::NoMemory).into()),
+                Some(Shortage::TooLarge) => Err(Status::from(RequestError::read_too_large(
+                    "the response is too large for this member's memory as JSON",
+                ))),
+            }
+        };
+        let message =
+            self.next_checked(|bytes| take(bytes * limits::GATEWAY_BYTES_PER_BYTE)).await?;
+        let Some(message) = message else { return Ok(None) };
+        take(Fields(&message).count() * limits::GATEWAY_BYTES_PER_FIELD)?;
+        let json = json::encode(route.method.output(), message)?;
+        claim.shrink_to(2 * json.len());
+        Ok(Some(hold_until_sent(json.into(), claim)))
+    }
+
+    /// Calls `check` with the size of the message, before it is buffered.
+    async fn next_checked(
+        &mut self,
+        check: impl FnOnce(usize) -> Result<(), Status>,
+    ) -> Result<Option<Bytes>, Status> {
+        let mut check = Some(check);
         loop {
             if let Some([_, length @ ..]) = self.buffer.first_chunk::<FRAME_PREFIX_BYTES>() {
                 let length = u32::from_be_bytes(*length) as usize;
+                if let Some(check) = check.take() {
+                    check(length)?;
+                    self.buffer
+                        .reserve((FRAME_PREFIX_BYTES + length).saturating_sub(self.buffer.len()));
+                }
                 if self.buffer.len() >= FRAME_PREFIX_BYTES + length {
                     let mut message = self.buffer.split_to(FRAME_PREFIX_BYTES + length);
                     return Ok(Some(message.split_off(FRAME_PREFIX_BYTES).freeze()));

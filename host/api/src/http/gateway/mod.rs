@@ -180,7 +180,7 @@ fn format_timeout(timeout: Duration) -> HeaderValue {
     HeaderValue::try_from(text).expect("digits and a letter")
 }
 
-fn ok(body: Vec<u8>) -> HttpResponse {
+fn ok(body: Bytes) -> HttpResponse {
     let mut reply = reply(StatusCode::OK, JSON, body);
     reply.headers_mut().extend([GRPC_CONTENT_TYPE]);
     reply
@@ -211,7 +211,7 @@ fn add_challenge(reply: &mut HttpResponse, status: &Status) {
 async fn stream(call: GatewayCall, source: Source) -> Result<HttpResponse, Status> {
     let mut lines = call.stream(source).await?;
     let first = match lines.recv().await {
-        None => return Ok(ok(Vec::new())),
+        None => return Ok(ok(Bytes::new())),
         Some(Line::Error(status)) => {
             let mut reply = reply(http_status(status.code), JSON, json::error_line(&status));
             reply.headers_mut().extend([GRPC_CONTENT_TYPE]);
@@ -225,7 +225,7 @@ async fn stream(call: GatewayCall, source: Source) -> Result<HttpResponse, Statu
         Line::Error(status) => Bytes::from(json::error_line(&status)),
     });
     let frames = tokio_stream::once(first).chain(rest).map(|line| Ok(Frame::data(line)));
-    let mut reply = ok(Vec::new());
+    let mut reply = ok(Bytes::new());
     *reply.body_mut() = StreamBody::new(frames).boxed_unsync();
     Ok(reply)
 }

@@ -129,7 +129,7 @@ async fn relay<C: MemberBackend>(
             Ok(call) if route.streams_responses() => call.stream(source).await,
             Ok(call) => match call.unary(source).await {
                 Ok(json) => {
-                    send(json.into()).await;
+                    send(json).await;
                     return;
                 }
                 Err(status) => Err(status),

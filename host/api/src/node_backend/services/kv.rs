@@ -8,8 +8,8 @@ use instar_apply::command::RESOURCE_EXHAUSTED;
 use instar_apply::{MachineDigest, TokenKey};
 use instar_metrics::metrics;
 use instar_node::kv_requests;
-use instar_node::scheduler::{Client, Interrupted, Slot, Work, hold_until_sent};
-use instar_runtime::{Admission, PinnedView, QueryError, QueryResponse};
+use instar_node::scheduler::{Client, Interrupted, Slot, Work, hold_until_sent, with_claim};
+use instar_runtime::{Admission, Claim, PinnedView, QueryError, QueryResponse};
 use instar_storage::View;
 use proto::instar::log as log_pb;
 use proto::instar::log::host_command::Kind;
@@ -61,29 +61,51 @@ impl KvBackend for NodeBackend {
 
     async fn query(&self, request: Bytes) -> Result<ReadResponse, RequestError> {
         self.check_service()?;
-        let view = self.shared.views.latest();
-        let reply = self.with_reader(|reader| reader.query(&view, &request));
-        self.respond(&view, &request, reply)
+        let claim = self.shared.scheduler.response_memory().claim();
+        loop {
+            let view = self.shared.views.latest();
+            let reply =
+                self.with_reader(|reader| reader.query_through(&view, &view, &request, &claim));
+            let Some(shortage) = claim.end_attempt() else {
+                return self.respond(&view, &request, reply, claim);
+            };
+            drop(view);
+            Box::pin(self.shared.scheduler.wait_for_memory(&claim, shortage)).await?;
+        }
     }
 
-    async fn query_range(&self, request: Bytes, slot: Slot) -> Result<RangeOutcome, RequestError> {
+    async fn query_range(
+        &self,
+        request: Bytes,
+        mut slot: Slot,
+    ) -> Result<RangeOutcome, RequestError> {
         self.check_service()?;
-        let view = self.shared.views.latest();
-        // The read stops after its current slice if this future is dropped.
-        let (read, _waiting) = self.shared.scheduler.read(slot);
-        let own_view = view.clone();
-        let own_request = request.clone();
-        let ended = self.query_pool.run(move |reader| {
-            let size = |reply: &QueryResponse| reply.body.len();
-            paced_view::run(&own_view, read, size, |paced| {
-                reader.query_through(&own_view, paced, &own_request)
-            })
-        });
-        match ended.await? {
-            Ok((reply, unsent)) => {
-                Ok(RangeOutcome::Served(self.respond(&view, &request, reply)?, unsent))
-            }
-            Err(interrupted) => Ok(RangeOutcome::Deferred(next_work(interrupted)?)),
+        let scheduler = &self.shared.scheduler;
+        let (client, claim) = (slot.client().clone(), scheduler.response_memory().claim());
+        loop {
+            let view = self.shared.views.latest();
+            // The read stops after its current slice if this future is dropped.
+            let (read, _waiting) = scheduler.read(slot);
+            let (own_view, own_request, own_claim) = (view.clone(), request.clone(), claim.clone());
+            let ended = self.query_pool.run(move |reader| {
+                let size = |reply: &QueryResponse| reply.body.len();
+                paced_view::run(&own_view, read, size, |paced| {
+                    reader.query_through(&own_view, paced, &own_request, &own_claim)
+                })
+            });
+            let (reply, unsent) = match ended.await? {
+                Ok(ended) => ended,
+                Err(interrupted) => return Ok(RangeOutcome::Deferred(next_work(interrupted)?)),
+            };
+            let Some(shortage) = claim.end_attempt() else {
+                return Ok(RangeOutcome::Served(
+                    self.respond(&view, &request, reply, claim)?,
+                    unsent,
+                ));
+            };
+            drop((view, unsent));
+            scheduler.wait_for_memory(&claim, shortage).await?;
+            slot = scheduler.resume(client.clone(), Work::HugeRead).await?;
         }
     }
 
@@ -183,24 +205,34 @@ impl NodeBackend {
         client: Client,
     ) -> Result<Bytes, RequestError> {
         let mut work = Work::LargeRead;
+        let mut claim = self.shared.scheduler.response_memory().claim();
         loop {
             let slot = self.shared.scheduler.resume(client.clone(), work).await?;
             let (read, _waiting) = self.shared.scheduler.read(slot);
             let body = body.clone();
-            let view = view.clone();
+            let (view, own_claim) = (view.clone(), claim.clone());
             let ended = self.query_pool.run(move |reader| {
                 paced_view::run(&view, read, Bytes::len, |paced| {
-                    let mut run =
-                        |query: &[u8]| Ok(reader.query_through(&view, paced, query)?.body);
-                    instar_apply::complete_response(&body, &mut run)
+                    let mut run = |query: &[u8]| {
+                        Ok(reader.query_through(&view, paced, query, &own_claim)?.body)
+                    };
+                    instar_apply::complete_response(&body, &own_claim, &mut run)
                 })
             });
-            match ended.await? {
-                Ok((body, unsent)) => {
+            match (ended.await?, claim.end_attempt()) {
+                (Ok((body, unsent)), None) => {
                     let body = body.map_err(|error| self.shared.query_error(error))?;
-                    return Ok(hold_until_sent(body, unsent));
+                    return Ok(hold_until_sent(with_claim(body, claim), unsent));
                 }
-                Err(interrupted) => work = next_work(interrupted)?,
+                (Ok(ended), Some(shortage)) => {
+                    drop(ended);
+                    self.shared.scheduler.wait_for_memory(&claim, shortage).await?;
+                    work = Work::HugeRead;
+                }
+                (Err(interrupted), _) => {
+                    claim = self.shared.scheduler.response_memory().claim();
+                    work = next_work(interrupted)?;
+                }
             }
         }
     }
@@ -211,11 +243,12 @@ impl NodeBackend {
         view: &Arc<View>,
         request: &Bytes,
         reply: Result<QueryResponse, QueryError>,
+        claim: Arc<Claim>,
     ) -> Result<ReadResponse, RequestError> {
         self.shared.node.shadows.observe_query(view, request, &reply);
         let reply = reply.map_err(|error| self.shared.query_error(error))?;
         instar_apply::count_query(request, &reply.body);
-        Ok(read_response(reply))
+        Ok(read_response(QueryResponse { body: with_claim(reply.body, claim), ..reply }))
     }
 
     /// Waits until the rows that are deleted now no longer count in this member's size.

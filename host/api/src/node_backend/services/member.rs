@@ -124,6 +124,10 @@ impl StatusBackend for NodeBackend {
 }
 
 impl MetricsBackend for NodeBackend {
+    fn memory_limit_bytes(&self) -> Option<u64> {
+        self.memory_limit_bytes
+    }
+
     fn disk(&self) -> DiskGauges {
         let budget = &self.shared.node.status.budget;
         let figures = budget.measure();

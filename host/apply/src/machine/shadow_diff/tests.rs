@@ -39,7 +39,9 @@ impl Side {
         let outcome = |_| Outcome {
             response: Ok(response.encode_to_vec().into()),
             revision: 7,
-            events: vec![RowRef { table: KEYS, key: Bytes::from_static(self.event.as_bytes()) }],
+            events: [RowRef { table: KEYS, key: Bytes::from_static(self.event.as_bytes()) }]
+                .into_iter()
+                .collect(),
             task_pending: false,
             digest: self.digest,
             fault: None,

@@ -151,12 +151,12 @@ impl Trial {
         // The member's idle instance is reused on the state with its digest, so no copy may share that.
         let digest = self.view.applied_state().digest.wrapping_add(1);
         let applied_state = AppliedState { revision, digest, ..self.view.applied_state().clone() };
-        let bytes = writes.bytes() as u64 + ROW_OVERHEAD_BYTES * writes.rows().count() as u64;
+        let bytes = writes.bytes() as u64 + ROW_OVERHEAD_BYTES * writes.rows() as u64;
         self.view = match &mut self.store {
             Store::Disk(copy) => copy.commit(writes, applied_state)?,
             Store::Memory { left_bytes } if bytes <= *left_bytes => {
                 *left_bytes -= bytes;
-                self.view.with_batch(&writes, applied_state)
+                self.view.with_batch(&writes, applied_state)?
             }
             store => {
                 *store = Store::Outgrown;

@@ -156,10 +156,17 @@ impl Measured {
         self.took += took;
         self.longest = self.longest.max(took);
         self.written_bytes += writes.bytes() as u64;
-        for (table, key, value) in writes.rows() {
-            let bytes = |value: &[u8]| (key.len() + value.len()) as i64;
-            before.get(table, key, &mut |replaced| self.growth_bytes -= bytes(replaced))?;
-            self.growth_bytes += value.map_or(0, |value| bytes(value));
+        for table in writes.tables() {
+            let mut read = Ok(true);
+            writes.visit(table, |key, value| {
+                let bytes = |value: &[u8]| (key.len() + value.len()) as i64;
+                if read.is_ok() {
+                    read = before
+                        .get(table, key, &mut |replaced| self.growth_bytes -= bytes(replaced));
+                }
+                self.growth_bytes += value.map_or(0, bytes);
+            })?;
+            read?;
         }
         Ok(())
     }

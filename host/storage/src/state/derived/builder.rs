@@ -11,16 +11,20 @@ use super::row_set::RowSet;
 
 type Row<'a> = (&'a [u8], &'a [u8]);
 /// A key with its new value, or with `None` if it was deleted.
-pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
+pub type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 
 pub struct RowSetBuilder<'a> {
     /// The last change of each key, by key.
     changes: Vec<Change<'a>>,
+    is_packed: bool,
 }
 
 /// The leaves for a slice of the rows.
 pub struct Run {
-    leaves: Vec<Leaf>,
+    /// The first has no separator.
+    leaves: Vec<Sibling>,
+    /// The size of their keys and values.
+    bytes: u64,
     /// The positions of the changes that they include.
     changes: Range<usize>,
 }
@@ -28,7 +32,7 @@ pub struct Run {
 impl<'a> RowSetBuilder<'a> {
     /// The changes of each key must be in the order in which they were made. Parts that are already
     /// sorted by key are only merged.
-    pub fn new(mut changes: Vec<Change<'a>>) -> Self {
+    pub fn new(mut changes: Vec<Change<'a>>, is_packed: bool) -> Self {
         changes.sort_by_key(|(key, _)| *key);
         changes.dedup_by(|later, kept| {
             let is_same_key = later.0 == kept.0;
@@ -37,7 +41,7 @@ impl<'a> RowSetBuilder<'a> {
             }
             is_same_key
         });
-        Self { changes }
+        Self { changes, is_packed }
     }
 
     /// Applies the changes from the first row's key to the last row's. Returns `None` if there are
@@ -61,7 +65,20 @@ impl<'a> RowSetBuilder<'a> {
                 merged.push((key, value));
             }
         }
-        Some(Run { leaves: leaves(&merged), changes: start..end })
+        Some(self.run_of(&merged, start..end))
+    }
+
+    fn run_of(&self, rows: &[Row<'_>], changes: Range<usize>) -> Run {
+        let mut run = Run { leaves: Vec::new(), bytes: 0, changes };
+        let mut at = 0;
+        for leaf in leaves(rows) {
+            let lower = if at == 0 { &[] } else { separator(rows[at - 1].0, rows[at].0) };
+            at += leaf.len();
+            run.bytes += leaf.bytes() as u64;
+            let node = if self.is_packed { Node::Packed(leaf.pack()) } else { Node::Leaf(leaf) };
+            run.leaves.push((lower.to_vec(), node));
+        }
+        run
     }
 
     /// Joins the runs and the changes between them. Returns `None` if the runs do not ascend.
@@ -69,26 +86,25 @@ impl<'a> RowSetBuilder<'a> {
         let mut level = Vec::<Sibling>::new();
         let mut bytes = 0;
         let mut done = 0;
-        let end = Run { leaves: Vec::new(), changes: self.changes.len()..self.changes.len() };
+        let end = self.run_of(&[], self.changes.len()..self.changes.len());
         for run in runs.into_iter().chain([end]) {
             let between = self.changes.get(done..run.changes.start)?.iter();
             let between: Vec<_> = between.filter_map(|&(key, value)| Some((key, value?))).collect();
-            for leaf in leaves(&between).into_iter().chain(run.leaves) {
-                let separator = match level.last() {
-                    Some((_, Node::Leaf(previous))) => {
-                        let before = previous.key(previous.len() - 1);
-                        let first = leaf.key(0);
-                        if before >= first {
-                            return None;
-                        }
-                        separator(before, first).to_vec()
-                    }
-                    _ => Vec::new(),
-                };
-                bytes += leaf.bytes() as u64;
-                level.push((separator, Node::Leaf(leaf)));
-            }
             done = run.changes.end;
+            for mut run in [self.run_of(&between, 0..0), run] {
+                if let (Some((_, previous)), Some((lower, next))) =
+                    (level.last(), run.leaves.first_mut())
+                {
+                    let (previous, next) = (previous.leaf(&[]), next.leaf(&[]));
+                    let (before, first) = (previous.key(previous.len() - 1), next.key(0));
+                    if before >= first {
+                        return None;
+                    }
+                    *lower = separator(before, first).to_vec();
+                }
+                bytes += run.bytes;
+                level.append(&mut run.leaves);
+            }
         }
         Some(RowSet { root: root(level), bytes })
     }

@@ -14,6 +14,10 @@ const ENDS_BYTES: usize = 2 * NUMBER_BYTES;
 #[derive(Debug, Clone)]
 pub struct Leaf(Arc<[u8]>);
 
+/// A leaf that is compressed with LZ4: the row count, and then the compressed leaf.
+#[derive(Debug, Clone)]
+pub struct Packed(Arc<[u8]>);
+
 /// A source of rows for a new leaf.
 #[derive(Clone, Copy)]
 pub enum Part<'a> {
@@ -69,7 +73,7 @@ impl Leaf {
     }
 
     pub fn len(&self) -> usize {
-        self.0.first_chunk().map_or(0, |count| u32::from_ne_bytes(*count) as usize)
+        count(&self.0)
     }
 
     /// The total size of keys and values.
@@ -116,6 +120,17 @@ impl Leaf {
         };
     }
 
+    pub fn pack(&self) -> Packed {
+        // Unlike the ends of fields, their lengths repeat.
+        let mut plain = self.0.to_vec();
+        let mut start = 0;
+        for number in numbers(&mut plain, self.len()) {
+            let end = u32::from_ne_bytes(*number);
+            *number = (end - std::mem::replace(&mut start, end)).to_ne_bytes();
+        }
+        Packed([&self.0[..NUMBER_BYTES], &lz4_flex::compress_prepend_size(&plain)].concat().into())
+    }
+
     fn ends(&self) -> &[[u8; NUMBER_BYTES]] {
         self.0[NUMBER_BYTES..].as_chunks().0
     }
@@ -132,4 +147,40 @@ impl Leaf {
     fn span(&self, from: usize, to: usize) -> Range<usize> {
         self.start(2 * from)..self.start(2 * to)
     }
+}
+
+impl Packed {
+    /// `bytes` must be those of [`Self::bytes`].
+    pub fn from_bytes(bytes: &[u8]) -> Self {
+        Self(bytes.into())
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub fn len(&self) -> usize {
+        count(&self.0)
+    }
+
+    pub fn unpack(&self) -> Leaf {
+        let Ok(mut plain) = lz4_flex::decompress_size_prepended(&self.0[NUMBER_BYTES..]) else {
+            unreachable!("this process has compressed the leaf");
+        };
+        let mut end = 0;
+        for number in numbers(&mut plain, self.len()) {
+            end += u32::from_ne_bytes(*number);
+            *number = end.to_ne_bytes();
+        }
+        Leaf(plain.into())
+    }
+}
+
+fn count(leaf: &[u8]) -> usize {
+    leaf.first_chunk().map_or(0, |count| u32::from_ne_bytes(*count) as usize)
+}
+
+/// The number of each key and of each value.
+fn numbers(leaf: &mut [u8], rows: usize) -> &mut [[u8; NUMBER_BYTES]] {
+    leaf[NUMBER_BYTES..][..rows * ENDS_BYTES].as_chunks_mut().0
 }

@@ -1,7 +1,8 @@
 //! Applies many sorted changes to a `RowSet` in one pass.
 //!
 //! A single put or delete copies a leaf. Here each node that changes is built once, and the others
-//! are shared with the old tree. Nodes that become small are not joined until a later delete.
+//! are shared with the old tree. Nodes that become small are not joined until a later delete. The leaves that
+//! replace a packed leaf are packed too.
 
 use super::builder::{Change, branches, leaves, root};
 use super::leaf::{Leaf, Part};
@@ -41,6 +42,11 @@ impl<F: FnMut(&[u8], bool)> Merge<F> {
                     level.push((lower.to_vec(), Node::Leaf(leaf.clone())));
                     before = Some(leaf);
                 }
+            }
+            Node::Packed(packed) => {
+                let first = level.len();
+                self.node(lower, &Node::Leaf(packed.unpack()), changes, level);
+                level[first..].iter_mut().for_each(|(_, leaf)| leaf.pack(&[], &[]));
             }
             Node::Branch(branch) => {
                 let mut children = Vec::new();

@@ -1,8 +1,13 @@
 //! Derived tables in memory: their rows (`row_set`, a B-tree of `node` and `leaf`), and the keys
 //! that changed recently (`key_changes`).
+//!
+//! A deleted key has two rows in the table of superseded revisions, which take twice the memory of the live
+//! key's row. That table is seldom read, so its leaves are *packed* (compressed) wherever many are written at
+//! once: by a large delete, and at a start. Deleting keys then does not make the index larger.
 
 mod builder;
 mod key_changes;
+mod key_set;
 mod leaf;
 mod merge;
 mod node;
@@ -10,12 +15,18 @@ mod row_set;
 #[cfg(test)]
 mod tests;
 
-pub use self::builder::RowSetBuilder;
+pub use self::builder::{Change, RowSetBuilder};
 use self::key_changes::{Batch, KeyChanges};
-pub use self::leaf::{Leaf, Part};
+pub use self::key_set::{KeySet, KeySetBuilder};
+pub use self::leaf::{Leaf, Packed, Part};
 pub use self::row_set::RowSet;
 use crate::limits;
-use crate::tables::PastCount;
+use crate::tables::{PastCount, TableId, TableSpec};
+
+/// The table whose leaves are packed, if a state has it.
+pub fn packed_table(specs: &[TableSpec]) -> Option<TableId> {
+    specs.iter().find(|spec| spec.name == "history").map(|spec| spec.id)
+}
 
 /// A clone is a snapshot.
 #[derive(Clone)]
@@ -55,6 +66,17 @@ impl DerivedTable {
             }
         }
         self.changes.push(batch);
+    }
+
+    /// Applies a part of a batch that is too large for its changes to be remembered. `revision` is the one
+    /// after the batch.
+    pub fn write_part(&mut self, changes: &[Change<'_>], revision: u64, is_packed: bool) {
+        merge::merge(&mut self.rows, changes, |_, _| ());
+        if is_packed && let (Some((first, _)), Some((last, _))) = (changes.first(), changes.last())
+        {
+            self.rows.pack(first, last);
+        }
+        self.changes = KeyChanges::starting_at(revision);
     }
 
     /// See `Tables::count_at`.

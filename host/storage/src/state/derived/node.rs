@@ -4,11 +4,13 @@
 //! - All leaves are at the same depth, and only the root may be empty.
 //! - A branch with `k` children has `k - 1` separators. Separator `n` is greater than every key of child `n`,
 //!   and less than or equal to every key of child `n + 1`.
+//! - Packing a leaf changes no result. A single write to a packed leaf leaves it unpacked.
 
+use std::borrow::Cow;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::leaf::{Leaf, Part};
+use super::leaf::{Leaf, Packed, Part};
 use crate::tables::Visit;
 
 /// A leaf is split when it has more rows than this, or more bytes and at least two rows. Every
@@ -22,6 +24,7 @@ pub const BRANCH_CHILDREN: usize = 16;
 #[derive(Debug, Clone)]
 pub enum Node {
     Leaf(Leaf),
+    Packed(Packed),
     Branch(Arc<Branch>),
 }
 
@@ -48,14 +51,16 @@ impl Node {
     pub fn rows(&self) -> u64 {
         match self {
             Self::Leaf(leaf) => leaf.len() as u64,
+            Self::Packed(packed) => packed.len() as u64,
             Self::Branch(branch) => branch.children.iter().map(|(_, rows)| rows).sum(),
         }
     }
 
     /// The only leaf that can have this key.
-    pub fn leaf(&self, key: &[u8]) -> &Leaf {
+    pub fn leaf(&self, key: &[u8]) -> Cow<'_, Leaf> {
         match self {
-            Self::Leaf(leaf) => leaf,
+            Self::Leaf(leaf) => Cow::Borrowed(leaf),
+            Self::Packed(packed) => Cow::Owned(packed.unpack()),
             Self::Branch(branch) => branch.children[branch.position(key)].0.leaf(key),
         }
     }
@@ -64,6 +69,7 @@ impl Node {
     pub fn rank(&self, key: &[u8]) -> u64 {
         match self {
             Self::Leaf(leaf) => leaf.find(key).unwrap_or_else(|at| at) as u64,
+            Self::Packed(packed) => Self::Leaf(packed.unpack()).rank(key),
             Self::Branch(branch) => {
                 let (before, rest) = branch.children.split_at(branch.position(key));
                 before.iter().map(|(_, rows)| rows).sum::<u64>() + rest[0].0.rank(key)
@@ -85,6 +91,7 @@ impl Node {
                 let rows = start.map_or(0, rank)..end.map_or(leaf.len(), rank);
                 in_order(rows, reverse, |at| visit(leaf.key(at), leaf.value(at)))
             }
+            Self::Packed(packed) => Self::Leaf(packed.unpack()).scan(start, end, reverse, visit),
             Self::Branch(branch) => {
                 let first = start.map_or(0, |key| branch.position(key));
                 let last = end.map_or(branch.separators.len(), |key| branch.position(key));
@@ -107,6 +114,10 @@ impl Node {
                 };
                 leaf.splice(rows, Some((key, value)));
                 replaced
+            }
+            Self::Packed(packed) => {
+                *self = Self::Leaf(packed.unpack());
+                self.put(key, value)
             }
             Self::Branch(branch) => {
                 let branch = Arc::make_mut(branch);
@@ -147,7 +158,7 @@ impl Node {
                 children.shrink_to_fit();
                 Some((separator, Self::Branch(Arc::new(right))))
             }
-            Self::Leaf(_) | Self::Branch(_) => None,
+            Self::Leaf(_) | Self::Packed(_) | Self::Branch(_) => None,
         }
     }
 
@@ -160,6 +171,10 @@ impl Node {
                 leaf.splice(at..at + 1, None);
                 Some(removed)
             }
+            Self::Packed(packed) => {
+                *self = Self::Leaf(packed.unpack());
+                self.delete(key)
+            }
             Self::Branch(branch) => {
                 let branch = Arc::make_mut(branch);
                 let at = branch.position(key);
@@ -168,6 +183,20 @@ impl Node {
                 *rows -= 1;
                 branch.shrink(at);
                 Some(removed)
+            }
+        }
+    }
+
+    /// Packs the leaves that can have the keys from `first` to `last`.
+    pub fn pack(&mut self, first: &[u8], last: &[u8]) {
+        match self {
+            Self::Leaf(leaf) => *self = Self::Packed(leaf.pack()),
+            Self::Packed(_) => {}
+            Self::Branch(branch) => {
+                let within = branch.position(first)..=branch.position(last);
+                for (child, _) in &mut Arc::make_mut(branch).children[within] {
+                    child.pack(first, last);
+                }
             }
         }
     }
@@ -188,6 +217,7 @@ impl Node {
     pub fn assert_valid(&self, lower: &[u8], upper: Option<&[u8]>, only: Option<&[u8]>) {
         let keys = match self {
             Self::Leaf(leaf) => leaf,
+            Self::Packed(packed) => &packed.unpack(),
             Self::Branch(branch) => &branch.separators,
         };
         assert!((1..keys.len()).all(|at| keys.key(at - 1) < keys.key(at)), "keys do not ascend");
@@ -214,7 +244,7 @@ impl Node {
 
     fn height(&self) -> usize {
         match self {
-            Self::Leaf(_) => 0,
+            Self::Leaf(_) | Self::Packed(_) => 0,
             Self::Branch(branch) => 1 + branch.children[0].0.height(),
         }
     }
@@ -241,6 +271,7 @@ impl Node {
                 let children = [&left.children[..], &right.children].concat();
                 Some(Self::Branch(Arc::new(Branch { separators, children })))
             }
+            (Self::Packed(_), _) | (_, Self::Packed(_)) => None,
             _ => unreachable!("siblings have the same height"),
         }
     }

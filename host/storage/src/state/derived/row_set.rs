@@ -3,6 +3,8 @@
 //! There is one row for each key in the store, so rows are packed (`leaf`). No library offers a
 //! persistent map that counts ranges.
 
+use std::borrow::Cow;
+
 use super::leaf::Leaf;
 use super::node::Node;
 use crate::tables::{Visit, bounds};
@@ -40,13 +42,19 @@ impl RowSet {
         true
     }
 
-    pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
+    /// Passes the value of a key to `read`.
+    pub fn get<T>(&self, key: &[u8], read: impl FnOnce(&[u8]) -> T) -> Option<T> {
         let leaf = self.leaf(key);
-        leaf.find(key).ok().map(|at| leaf.value(at))
+        leaf.find(key).ok().map(|at| read(leaf.value(at)))
+    }
+
+    /// Compresses the rows from the key `first` to the key `last`, and a few around them.
+    pub fn pack(&mut self, first: &[u8], last: &[u8]) {
+        self.root.pack(first, last);
     }
 
     /// The only leaf that can have this key.
-    pub fn leaf(&self, key: &[u8]) -> &Leaf {
+    pub fn leaf(&self, key: &[u8]) -> Cow<'_, Leaf> {
         self.root.leaf(key)
     }
 

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::{DerivedTable, RowSet, RowSetBuilder};
+use super::{DerivedTable, KeySetBuilder, RowSet, RowSetBuilder};
 use crate::limits;
 use crate::tables::PastCount;
 use crate::tests::seed;
@@ -29,7 +29,7 @@ fn compare(set: &RowSet, model: &Model, random: &mut StdRng) {
     assert_eq!(set.bytes(), bytes as u64);
     for round in 0..10 {
         let (start, end) = if round == 0 { Default::default() } else { (key(random), key(random)) };
-        assert_eq!(set.get(&start), model.get(&start).map(Vec::as_slice));
+        assert_eq!(set.get(&start, <[u8]>::to_vec).as_ref(), model.get(&start));
         let mut expected = range(model, &start, &end);
         assert_eq!(set.count(&start, &end), expected.len() as u64);
         let reverse = random.random();
@@ -47,13 +47,34 @@ fn compare(set: &RowSet, model: &Model, random: &mut StdRng) {
     }
 }
 
+fn pack_some(set: &mut RowSet, random: &mut StdRng) {
+    let (one, other) = (key(random), key(random));
+    set.pack((&one).min(&other), (&one).max(&other));
+}
+
+#[test]
+fn key_set_has_each_key_once_and_in_order() {
+    let mut random = StdRng::seed_from_u64(seed());
+    let keys = Vec::from_iter((0..20_000).map(|_| key(&mut random).repeat(10)));
+    let mut builder = KeySetBuilder::default();
+    keys.iter().for_each(|key| builder.insert(key));
+    let (set, model) = (builder.finish(), std::collections::BTreeSet::from_iter(keys));
+    assert_eq!(set.count(), model.len());
+    for start in [Vec::new(), key(&mut random).repeat(10), key(&mut random)] {
+        assert_eq!(set.contains(&start), model.contains(&start));
+        assert!(set.keys_from(&start).eq(model.range(start.clone()..).cloned()));
+    }
+}
+
 /// Builds a set from the rows of `old`, and changes that turn it into `new`.
 fn built(old: &Model, new: &Model, random: &mut StdRng) -> RowSet {
     let changed = || old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key));
     let superseded = changed().map(|key| (&key[..], Some(&b"superseded"[..])));
     let last = changed().map(|key| (&key[..], new.get(key).map(Vec::as_slice)));
-    let (builder, rows) =
-        (RowSetBuilder::new(superseded.chain(last).collect()), range(old, b"", b""));
+    let (builder, rows) = (
+        RowSetBuilder::new(superseded.chain(last).collect(), random.random()),
+        range(old, b"", b""),
+    );
     let runs = rows.chunks(random.random_range(1..500)).map(|rows| builder.run(rows));
     let runs = runs.collect::<Option<_>>().expect("the keys ascend");
     builder.finish(runs).expect("the keys ascend")
@@ -80,6 +101,7 @@ fn rows_match_a_map_while_it_grows_and_shrinks() {
         }
         compare(&set, &model, &mut random);
         compare(&old_set, &old_model, &mut random);
+        pack_some(&mut set, &mut random);
         if random.random_bool(0.2) {
             set = built(&old_model, &model, &mut random);
             compare(&set, &model, &mut random);
@@ -124,6 +146,7 @@ fn large_batches_match_a_map() {
         compare(&old_set, &old_model, &mut random);
         let rows = range(&old_model, &start, &end).len() as u64;
         assert_eq!(table.count_at(&start, &end, revision), PastCount { revision, rows });
+        pack_some(&mut table.rows, &mut random);
         for _ in 0..200 {
             let (put, deleted) = (key(&mut random), key(&mut random));
             assert_eq!(table.rows.put(&put, b""), model.insert(put, Vec::new()).is_none());
@@ -135,7 +158,7 @@ fn large_batches_match_a_map() {
 #[test]
 fn builder_rejects_keys_that_do_not_ascend() {
     let built = |slices: &[&'static str]| {
-        let builder = RowSetBuilder::new(Vec::new());
+        let builder = RowSetBuilder::new(Vec::new(), false);
         let runs = slices.iter().map(|keys| {
             let rows: Vec<_> = keys.as_bytes().chunks(1).map(|key| (key, &b""[..])).collect();
             builder.run(&rows)
