@@ -7,7 +7,7 @@
 # includes all stages but the first. Both use the PGO build of the server, which needs less CPU than
 # the one built here (xtask/src/shipped.rs). This one has the settings of `cargo xtask install`.
 
-FROM docker.io/library/rust:1.95-slim-trixie AS build
+FROM docker.io/library/rust:1.100-slim-trixie AS build
 # The allocator and TLS need a C compiler, and static linking needs musl's. CMake and protoc are not
 # needed.
 RUN apt-get update && apt-get install --yes --no-install-recommends musl-tools

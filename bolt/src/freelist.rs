@@ -29,5 +29,5 @@ pub fn entries<'a>(
     };
     let bytes = usize::try_from(count).ok().and_then(|count| count.checked_mul(ENTRY_BYTES));
     let entries = bytes.and_then(|bytes| content.get(..bytes)).ok_or(Damage::Count { count })?;
-    Ok(entries.chunks_exact(ENTRY_BYTES).map(|entry| u64_at(entry, 0)))
+    Ok(entries.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| u64_at(entry, 0)))
 }

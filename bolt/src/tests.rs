@@ -3,7 +3,7 @@
 use std::io::Cursor;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::meta::Meta;
 use crate::{Damage, Database, PAGE_BYTES, ReadError, Source, WriteError, Writer};

@@ -2,7 +2,7 @@
 // The tags of 3.4 are not versions of its Go module, so this names the commit that Kubernetes 1.21 uses.
 module instar.test/etcd-3.4
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd

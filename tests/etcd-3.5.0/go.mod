@@ -1,7 +1,7 @@
 // Builds the etcd 3.5.0 server, the oldest that Instar takes over.
 module instar.test/etcd-3.5.0
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

@@ -1,7 +1,7 @@
 // Builds the etcd 3.5.15 server, which leaves stale members in its database.
 module instar.test/etcd-3.5.15
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdutl/v3

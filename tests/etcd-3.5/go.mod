@@ -1,7 +1,7 @@
 // Builds the etcd 3.5.37 server, whose data directories the take-over tests start from.
 module instar.test/etcd-3.5
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

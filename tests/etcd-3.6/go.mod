@@ -1,7 +1,7 @@
 // Builds the etcd 3.6.18 server, whose data directories the take-over tests start from.
 module instar.test/etcd-3.6
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

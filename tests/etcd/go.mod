@@ -2,7 +2,7 @@
 // The root module provides only the load generator, and need not have the same patch version.
 module instar.test/etcd
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

@@ -2,7 +2,7 @@
 // update with `go get -t` and their packages.
 module instar.test/kubernetes-suites
 
-go 1.26.0
+go 1.27.0
 
 replace go.etcd.io/etcd/server/v3 => ./server
 

@@ -1,7 +1,7 @@
 // Builds the Kubernetes API server for `cargo xtask kubernetes --newest`.
 module instar.test/kubernetes
 
-go 1.26.0
+go 1.27.0
 
 tool k8s.io/kubernetes/cmd/kube-apiserver
 

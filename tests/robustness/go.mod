@@ -1,7 +1,7 @@
 // Runs etcd's robustness suite on Instar. The versions are those of tests/etcd, so that both share Go's build cache.
 module instar.test/robustness
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/pierrec/lz4/v4 v4.1.34

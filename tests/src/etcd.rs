@@ -26,7 +26,7 @@ pub struct Programs {
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdError {
     /// Go is not installed.
-    #[error("cannot run go ({0}); install Go 1.26 or later")]
+    #[error("cannot run go ({0}); install Go 1.27 or later")]
     NoGo(std::io::Error),
     /// The build failed. `message` is Go's output.
     #[error("go build of {package} failed: {message}")]

@@ -28,11 +28,10 @@ const LONG_FUNCTIONS: [(&str, &str); 1] = [(
 /// ARCHITECTURE.md is a map, and must stay quick to read.
 const ARCHITECTURE_LINES_MAX: usize = 200;
 /// The files that may use `unsafe`.
-const UNSAFE_FILES: [(&str, &str); 16] = [
+const UNSAFE_FILES: [(&str, &str); 15] = [
     ("guest-kv/src/arena.rs", "an allocator"),
     ("guest-kv/src/export.rs", "it names a custom section"),
     ("sdk/src/module.rs", "it names a custom section"),
-    ("host/env/src/memory.rs", "it calls a C function of the allocator"),
     ("host/musl/src/lib.rs", "it replaces functions of libc"),
     ("host/net/src/socket/accepted.rs", "it reads the kernel's counters of a TCP connection"),
     (

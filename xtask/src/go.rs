@@ -21,7 +21,7 @@ pub fn is_installed() -> Result<bool, String> {
     match setup::output(go.args(["list", "-m"]).current_dir(setup::workspace().join(MODULES[0]))) {
         Ok(_) => Ok(true),
         Err(error) => {
-            skip(&format!("install Go 1.26 or later: {error}"))?;
+            skip(&format!("install Go 1.27 or later: {error}"))?;
             Ok(false)
         }
     }

@@ -99,18 +99,24 @@ fn unpack(commit: &str, work: &Path) -> Result<(), String> {
 }
 
 fn compile(work: &Path, options: &[String]) -> Result<(), String> {
-    // Use cargo from `PATH` with a clean environment, so that rustup picks the commit's toolchain.
-    let mut build = Command::new("cargo");
+    setup::run(in_checkout("rustup", work).args(["toolchain", "install", "--no-self-update"]))?;
+    let mut build = in_checkout("cargo", work);
+    build.args(["build", "--quiet", "--locked", "--target-dir", "target"]);
+    build.args(["--package=host", "--package=ctl"]).args(options);
+    setup::run(&mut build).map_err(|error| format!("the released commit did not build: {error}"))
+}
+
+/// A program from `PATH` with a clean environment, so that rustup picks the commit's toolchain.
+fn in_checkout(program: &str, work: &Path) -> Command {
+    let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let is_set_by = |start: &&str| name.to_string_lossy().starts_with(start);
         if ["CARGO_MANIFEST_", "CARGO_PKG_", "RUSTUP_TOOLCHAIN"].iter().any(is_set_by) {
-            build.env_remove(&name);
+            command.env_remove(&name);
         }
     }
-    build.args(["build", "--quiet", "--locked", "--target-dir", "target"]);
-    build.args(["--package=host", "--package=ctl"]).args(options);
-    setup::run(build.current_dir(work))
-        .map_err(|error| format!("the released commit did not build: {error}"))
+    command.current_dir(work);
+    command
 }
 
 fn collect(work: &Path, into: &Path) -> Result<(), String> {

@@ -236,10 +236,10 @@ pub fn add_target(target: &str, why: &str) -> Result<(), String> {
 /// Without a Python that can create one, reports a skip and returns `None`.
 pub fn python_programs(directory: &Path, packages: &[&str]) -> Result<Option<PathBuf>, String> {
     // Debian has `ensurepip` in a package of its own.
-    let check = "import ensurepip, sys, venv; assert sys.version_info >= (3, 10)";
+    let check = "import ensurepip, sys, venv; assert sys.version_info >= (3, 15)";
     if output(Command::new("python3").args(["-c", check])).is_err() {
         let tools = packages.join(" and ");
-        skip::skip(&format!("{tools} need Python 3.10 or later, on Debian with python3-venv"))?;
+        skip::skip(&format!("{tools} need Python 3.15 or later, on Debian with python3-venv"))?;
         return Ok(None);
     }
     let programs = directory.join("bin");

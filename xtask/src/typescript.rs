@@ -9,7 +9,7 @@ use crate::skip::skip;
 const SDK: &str = "sdk/ts";
 const LINT: &str = "sdk/ts/lint";
 pub const CONSOLE: &str = "console";
-pub const NO_NPM: &str = "cannot run npm; install Node.js 20 or later";
+pub const NO_NPM: &str = "cannot run npm; install Node.js 26 or later";
 
 pub fn run() -> Result<(), String> {
     if !setup::has("npm") {

@@ -1,6 +1,8 @@
 //! The `table` format. The `simple` format prints the same rows, separated by commas.
 
-use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, TableComponent};
+use comfy_table::{
+    Cell, CellAlignment, ContentArrangement, ContentLineStyle, LineStyle, Table, TableStyle,
+};
 use proto::{AlarmKind, etcdserverpb as pb};
 use unicode_width::UnicodeWidthStr;
 
@@ -173,25 +175,12 @@ pub fn render(reply: &Reply) -> Result<String, Failure> {
 
 /// Draws thin borders around the table, between columns and below the header.
 fn border(table: &mut Table) {
-    use TableComponent as Part;
-    table.load_preset(comfy_table::presets::NOTHING);
-    for (part, line) in [
-        (Part::TopBorder, '─'),
-        (Part::TopLeftCorner, '┌'),
-        (Part::TopRightCorner, '┐'),
-        (Part::TopBorderIntersections, '┬'),
-        (Part::HeaderLines, '─'),
-        (Part::LeftHeaderIntersection, '├'),
-        (Part::MiddleHeaderIntersections, '┼'),
-        (Part::RightHeaderIntersection, '┤'),
-        (Part::BottomBorder, '─'),
-        (Part::BottomLeftCorner, '└'),
-        (Part::BottomRightCorner, '┘'),
-        (Part::BottomBorderIntersections, '┴'),
-        (Part::LeftBorder, '│'),
-        (Part::RightBorder, '│'),
-        (Part::VerticalLines, '│'),
-    ] {
-        table.set_style(part, line);
-    }
+    let cells = ContentLineStyle::new('│', '│', '│');
+    let style = TableStyle::new()
+        .top_border(LineStyle::new('┌', '─', '┬', '┐'))
+        .header_lines(cells)
+        .header_separator(LineStyle::new('├', '─', '┼', '┤'))
+        .content_lines(cells)
+        .bottom_border(LineStyle::new('└', '─', '┴', '┘'));
+    table.load_style(style);
 }

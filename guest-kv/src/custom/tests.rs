@@ -1,7 +1,7 @@
 //! Tests of an author's own tables.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::tables::{CURRENT, KEY, Table, scan_all};

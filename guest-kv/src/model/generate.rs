@@ -12,7 +12,7 @@ use proto::etcdserverpb::{
 };
 use proto::instar::kv::request::Kind;
 use proto::instar::kv::{LeaseExpiry, RangeStreamStep, Request, lease_expiry};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

@@ -26,7 +26,7 @@ use proto::etcdserverpb::InternalRaftRequest;
 use proto::instar::kv::request::Kind;
 use proto::instar::kv::{MaintenanceStep, Request};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::tables::{KEY, LEASE, Table};
 use crate::{Admission, Answered, Entry, Outcome, Rejection, RequestLimits, Route};

@@ -11,7 +11,7 @@ use proto::etcdserverpb::compare::TargetUnion;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{Compare, PutRequest, RangeRequest, TxnRequest};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::store::{Store, all_at, delete_range, op, put};
 use crate::{length, number};

@@ -8,7 +8,7 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::instar::kv::RangeStreamStep;
 use proto::instar::kv::request::Kind;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::number;
 use crate::store::{Store, all_at, delete_range, etcd, op, put};

@@ -20,7 +20,7 @@ use proto::instar::v1::{
 };
 use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::auth::{
     add_user, apply, auth_user, by_host, encode_as, rejection, store_with_auth, user,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use instar_config::ArchiveUrl;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::envelope::{self, Identities, ReadError, Reader, Recipients};
 use crate::limits;

@@ -25,14 +25,12 @@ pub fn release_freed() {
 
 /// Call it after large buffers were freed. The allocator would otherwise reuse their pages for a few small
 /// objects, which then keep all those pages resident.
-#[allow(unsafe_code, reason = "the allocator has only a C function for it")]
 pub fn release_freed_now() {
     if simulator::current().is_some() {
         return;
     }
     RELEASED_AT.set(Some(Instant::now()));
-    // SAFETY: it takes no pointer, and any thread may call it at any time.
-    unsafe { libmimalloc_sys::mi_collect(true) };
+    mimalloc::collect(true);
 }
 
 /// For a runtime's thread.

@@ -7,8 +7,8 @@ import { test } from "./test.js";
 
 const [command, ...rest] = process.argv.slice(2);
 try {
-  if (Number.parseInt(process.versions.node) < 20) {
-    throw new Failure("install Node.js 20 or later from https://nodejs.org");
+  if (Number.parseInt(process.versions.node) < 26) {
+    throw new Failure("install Node.js 26 or later from https://nodejs.org");
   }
   if (command === "build" && rest.length === 1) await build(rest[0]);
   else if (command === "test" && rest.length === 0) await test();

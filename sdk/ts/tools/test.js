@@ -33,7 +33,7 @@ export async function runTests(directories, outdir) {
     outExtension: { ".js": ".mjs" },
     platform: "node",
     format: "esm",
-    target: "node20",
+    target: "node26",
     sourcemap: "inline",
     banner: { js: REQUIRE },
   });

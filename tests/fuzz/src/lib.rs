@@ -9,7 +9,7 @@ mod libfuzzer;
 mod targets;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use targets::TARGETS;
 

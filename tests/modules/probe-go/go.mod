@@ -1,6 +1,6 @@
 module example.com/probe
 
-go 1.26.0
+go 1.27.0
 
 require instar v0.0.0
 

@@ -10,7 +10,7 @@ use crate::build_error::{BuildError, require};
 /// Checks that a Go is installed that accepts the probe's `go.mod`.
 pub fn find_go() -> Result<(), BuildError> {
     let probe = Path::new(env!("CARGO_MANIFEST_DIR")).join("probe-go");
-    require(Command::new("go").args(["list", "-m"]).current_dir(probe), "Go 1.26")
+    require(Command::new("go").args(["list", "-m"]).current_dir(probe), "Go 1.27")
 }
 
 /// Returns `tests/modules/probe-go`, which has the name and behaviour of `tests/modules/probe`.

@@ -9,9 +9,9 @@ use crate::build_error::{BuildError, require};
 
 /// Checks that npm and a recent Node are installed.
 pub fn find_node() -> Result<(), BuildError> {
-    let check = "process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)";
-    require(Command::new("node").args(["--eval", check]), "Node.js 20")?;
-    require(Command::new("npm").arg("--version"), "npm with Node.js 20")
+    let check = "process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)";
+    require(Command::new("node").args(["--eval", check]), "Node.js 26")?;
+    require(Command::new("npm").arg("--version"), "npm with Node.js 26")
 }
 
 /// Returns `tests/modules/probe-ts`, which has the name and behaviour of `tests/modules/probe`.

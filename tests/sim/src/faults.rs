@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::try_join_all;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
@@ -217,7 +217,7 @@ pub fn stall_connections(actor: &mut Actor, fault: Fault, host: usize, duration:
     }
     let flows = network.stalls.flows_of(host);
     let count = one_of(random, &[1, 1, 3, flows.len() / 2]);
-    for flow in flows.choose_multiple(random, count) {
+    for flow in flows.sample(random, count) {
         world().trace.note(format_args!("FAULT stalls {flow:?}, both ways: {is_two_way}"));
         network.stalls.stall(*flow, duration);
         if is_two_way {

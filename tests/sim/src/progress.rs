@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use proto::etcdserverpb as pb;
-use rand::Rng;
+use rand::RngExt;
 use tests::client::{Client, within};
 use tokio::time::{Instant, timeout_at};
 

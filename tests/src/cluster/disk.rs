@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::Member;
@@ -62,7 +62,7 @@ impl Flip {
 
     /// Picks a random bit in a sector that is not all zeros, since most of a preallocated file is
     /// unused. `None` if there is no such sector, or if the file no longer exists.
-    pub fn choose(path: &Path, random: &mut impl Rng) -> Result<Option<Self>> {
+    pub fn choose(path: &Path, random: &mut impl RngExt) -> Result<Option<Self>> {
         let content = match fs::read(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             read => read.with_context(|| format!("read {}", path.display()))?,
@@ -140,7 +140,7 @@ impl Member {
     }
 
     /// Flips a random bit in a random file of the data directory. The member may be running.
-    pub fn flip_random_bit(&self, random: &mut impl Rng) -> Result<Flip> {
+    pub fn flip_random_bit(&self, random: &mut impl RngExt) -> Result<Flip> {
         let mut files = self.files()?;
         while !files.is_empty() {
             let path = files.swap_remove(random.random_range(0..files.len()));

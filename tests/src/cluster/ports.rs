@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::ops::Range;
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 
 use super::outside;
 

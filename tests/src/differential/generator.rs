@@ -10,7 +10,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::prefix_end;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::Call;
 use super::revisions::{COMPACTED, LATEST};

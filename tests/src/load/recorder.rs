@@ -13,7 +13,7 @@ use proto::etcdserverpb::response_op::Response;
 use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tonic::Status;
 

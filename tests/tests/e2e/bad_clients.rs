@@ -9,7 +9,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::{everything, within};
 use tests::cluster::{Cluster, ClusterSpec};

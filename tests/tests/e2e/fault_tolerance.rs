@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, within};
 use tests::cluster::{Cluster, ClusterSpec};

@@ -11,7 +11,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::mvccpb::Event;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::check::leases::{Health, LeaseObservation, LeaseRecording, LeaseState, check_lease};
 use tests::client::{Client, prefix, within};

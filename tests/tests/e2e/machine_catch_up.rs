@@ -4,7 +4,7 @@
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec};
 use tests::needs_instar;

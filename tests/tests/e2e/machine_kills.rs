@@ -12,7 +12,7 @@ use instar_config::limits::REPLAYED_ENTRIES;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, within};
 use tests::cluster::{Cluster, ClusterSpec, Fault};

@@ -478,7 +478,7 @@ pub async fn diverged_member_is_detected_and_repaired(ctx: TestContext) -> Resul
 /// It never panics.
 pub async fn damaged_pages_cause_no_panic(ctx: TestContext) -> Result<Verdict> {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     needs_instar!(ctx, "specific to Instar's database file");
     let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let client = cluster.client(0);

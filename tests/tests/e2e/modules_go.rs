@@ -57,7 +57,7 @@ async fn check_toolchain_errors(ctx: &TestContext, project: &Path) -> Result<()>
     for problem in ["go is not installed", "Go 1.21 is too old"] {
         let build = Ctl::instarctl()?.in_directory(project).env("PATH", &path);
         let error = build.run("module build").await?.stderr;
-        let advice = "install Go 1.26 or later from https://go.dev/dl/";
+        let advice = "install Go 1.27 or later from https://go.dev/dl/";
         ensure!(error == format!("Error: {problem}: {advice}\n"), "{error}");
         // Another process writes the script: one that this process has open cannot be run.
         let write = "printf '#!/bin/sh\\necho go version go1.21.13 linux/amd64\\n' > go";

@@ -57,7 +57,7 @@ pub async fn guide_and_example_work(ctx: TestContext) -> Result<Verdict> {
 async fn check_missing_program(user: &Project, program: &str) -> Result<()> {
     let build = Ctl::instarctl()?.in_directory(&user.directory).env("PATH", &user.directory);
     let error = build.run("module build").await?.stderr;
-    let expected = format!("Error: {program} is not installed: install Node.js 20 or later");
+    let expected = format!("Error: {program} is not installed: install Node.js 26 or later");
     ensure!(error.starts_with(&expected) && error.lines().count() == 1, "{error}");
     Ok(())
 }

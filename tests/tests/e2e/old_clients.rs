@@ -88,10 +88,10 @@ async fn grpc_c_core_works(ctx: TestContext) -> Result<Verdict> {
 pub fn c_core() -> Result<Result<Ctl, String>> {
     static IS_INSTALLED: Mutex<bool> = Mutex::new(false);
     // Debian has `ensurepip` in a package of its own.
-    let check = "import ensurepip, sys, venv; assert sys.version_info >= (3, 10)";
+    let check = "import ensurepip, sys, venv; assert sys.version_info >= (3, 15)";
     if !Command::new("python3").args(["-c", check]).output().is_ok_and(|it| it.status.success()) {
         return Ok(
-            Err("grpcio needs Python 3.10 or later, on Debian with python3-venv".to_owned()),
+            Err("grpcio needs Python 3.15 or later, on Debian with python3-venv".to_owned()),
         );
     }
     let venv = target_dir().join("grpc-python");

@@ -176,7 +176,7 @@ async fn compare(ctx: TestContext, count: usize) -> Result<Verdict> {
     let all = Vec::from_iter(settings.iter().flat_map(|it| sources.map(|source| (it, source))));
     let (mut served, mut differences) = (0, Vec::new());
     for (&(setting, source), preparation) in
-        all.choose_multiple(&mut random, count).zip(PREPARATIONS.into_iter().cycle())
+        all.sample(&mut random, count).zip(PREPARATIONS.into_iter().cycle())
     {
         let start = Start { setting, source, preparation };
         let Err(error) = start.serve(Program::Instar, &ctx.directory).await else {

@@ -37,7 +37,7 @@ pub async fn listen(address: &str) -> Result<Option<TcpListener>, Failure> {
 }
 
 pub async fn serve(listener: Option<TcpListener>, status: &Status<'_>) -> Infallible {
-    let Some(listener) = listener else { return std::future::pending().await };
+    let Some(listener) = listener else { std::future::pending::<!>().await };
     let mut connections = FuturesUnordered::new();
     let mut warned = None;
     loop {

@@ -15,15 +15,15 @@ const MANIFEST_FILE: &str = "go.mod";
 const MANIFEST: &str = "\
 module example.com/{name}
 
-go 1.26.0
+go 1.27.0
 
 require instar v0.0.0
 
 replace instar => ./sdk
 ";
 const GITIGNORE: &str = "*.wasm\n";
-/// The minor version of the oldest Go release that builds the SDK.
-const OLDEST_GO: u32 = 26;
+/// The minor version of the oldest Go release that builds a new project.
+const OLDEST_GO: u32 = 27;
 
 /// Embeds the files of a directory of the repository with their paths in it.
 macro_rules! embed {

@@ -144,7 +144,7 @@ pub(crate) fn text(rates: &[Rate]) -> String {
         return "no module has run on this member since it started".to_owned();
     }
     let mut table = Table::new();
-    table.load_preset(comfy_table::presets::NOTHING);
+    table.load_style(comfy_table::presets::NOTHING);
     table.set_header([
         "MODULE", "EXPORT", "RUNS/S", "BUSY %", "US/RUN", "FUEL/RUN", "RUNS", "FAILURES",
     ]);

@@ -145,7 +145,7 @@ fn run(command: &mut Command, what: &str) -> Result<(), Failure> {
         Ok(status) if status.success() => Ok(()),
         Ok(_) => Err(Failure::error(format!("{what} failed; see above"))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Failure::error(format!(
-            "{program} is not installed: install Node.js 20 or later, with npm, from \
+            "{program} is not installed: install Node.js 26 or later, with npm, from \
              https://nodejs.org"
         ))),
         Err(error) => Err(Failure::error(format!("cannot run {program}: {error}"))),

@@ -10,7 +10,7 @@ pub fn text_table(
     rows: impl IntoIterator<Item = Vec<String>>,
 ) -> String {
     let mut table = Table::new();
-    table.load_preset(comfy_table::presets::NOTHING).set_header(header);
+    table.load_style(comfy_table::presets::NOTHING).set_header(header);
     table.add_rows(rows.into_iter().map(|row| Vec::from_iter(row.iter().map(|it| one_line(it)))));
     for (column, name) in table.column_iter_mut().zip(header) {
         column.set_padding((0, 2));

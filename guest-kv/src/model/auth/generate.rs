@@ -18,7 +18,7 @@ use proto::instar::kv::request::Kind;
 use proto::instar::kv::{
     Asker, AuthCheck, AuthUserQuery, Identity, KeyRange, RangeStreamStep, Request,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

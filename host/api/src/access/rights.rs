@@ -109,7 +109,7 @@ fn merged(mut ranges: Vec<(Bytes, End)>) -> Vec<(Bytes, End)> {
 mod tests {
     use proto::instar::kv::KeyRange;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Tests that malicious or broken clients affect neither the server nor other connections.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;

@@ -196,7 +196,7 @@ fn stab<T: Copy>(tree: &Tree<T>, key: &[u8], visit: &mut impl FnMut(T)) {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -186,7 +186,7 @@ impl Tables for Recorded<Arc<dyn Tables + Send + Sync>> {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

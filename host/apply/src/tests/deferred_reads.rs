@@ -14,7 +14,7 @@ use proto::etcdserverpb::{
     RequestOp, TxnRequest,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::fake_log::Log;
 use super::{Replica, machines_with};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use instar_runtime::ComponentRegistry;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::fake_log::Log;
 use super::{Replica, machines};

@@ -14,7 +14,7 @@ use instar_runtime::{BUILT_IN, ComponentRegistry};
 use prost::Message;
 use proto::instar::kv::LeaseExpiryProgress;
 use proto::instar::v1::FailurePolicy;
-use rand::Rng;
+use rand::RngExt;
 
 use super::fake_cluster::{MEMBERS, Members, registries, run_seeds};
 use super::fake_log::{Log, digest_of};

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use guest_kv::model::{self, NativeSubject, Subject};
 use guest_kv::tables::Table;
 use guest_kv::{Admission, Answered, Entry, Outcome, Rejection, RequestLimits};
-use rand::Rng;
+use rand::RngExt;
 
 use super::expect_equal;
 use super::fake_cluster::{Members, registries, run_seeds};

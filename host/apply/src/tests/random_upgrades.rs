@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_runtime::{BUILT_IN, ComponentRegistry};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::fake_cluster::{MEMBERS, Members, registries, run_seeds};

@@ -13,7 +13,7 @@ use proto::etcdserverpb::{
     RequestHeader, RequestOp, TxnRequest,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use super::log::{ConfState, HardState, Metadata, Snapshot};

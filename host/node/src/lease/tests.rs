@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use instar_storage::{State, TableKind, TableSpec, files};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::lessor::Lessor;
 use super::row::{LeaseRow, LeaseTables};

@@ -14,7 +14,7 @@ use proto::instar::kv;
 use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::delivery::Delivery;
 use super::*;

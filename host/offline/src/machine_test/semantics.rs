@@ -4,7 +4,7 @@ use bytes::Bytes;
 use instar_apply::machine::{readable, shadow_diff};
 use instar_runtime::{Entry, Machine, Querier, QueryResponse, Rejection, Route};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::replica::{Failed, Machines, Replica, responded};
 use super::scenarios::{self, INDICES_PER_STEP, Script, Step, TXN_OPERATIONS};

@@ -11,7 +11,7 @@ use proto::etcdserverpb as pb;
 use proto::instar::kv::Asker;
 use proto::instar::kv::request::Kind;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::replica::{Failed, Machines, Replica};
 use super::scenarios::{self, Script, Step};

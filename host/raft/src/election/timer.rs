@@ -16,7 +16,7 @@
 
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 
 /// The two flags from which all timing between members is derived.
 #[derive(Debug, Clone, Copy)]

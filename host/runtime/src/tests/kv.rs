@@ -7,7 +7,7 @@ use guest_kv::model::{self, Subject};
 use guest_kv::{Admission, Answered, Entry, Outcome, Rejection, RequestLimits};
 use instar_storage::TableKind;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::requests::put_of;
 use super::{Replica, kv, runtime};

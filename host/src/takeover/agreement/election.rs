@@ -168,7 +168,7 @@ mod tests {
 
     use proto::instar::peer::TakeoverRecord;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

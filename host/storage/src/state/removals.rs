@@ -78,7 +78,7 @@ impl Removals {
         for row in records.iter().map_err(failed)? {
             let (number, record) = row.map_err(failed)?;
             let number = u64::from_be_bytes(number.value().try_into().map_err(|_| malformed())?);
-            let record = lz4_flex::decompress_size_prepended(values.value(record.value())?);
+            let record = lz4_flex::block::decompress_size_prepended(values.value(record.value())?);
             let record = record.map_err(|_| malformed())?;
             if removals.is_empty() {
                 removals.collected.records = number..number;
@@ -142,7 +142,7 @@ impl Removals {
         }
         let (deleted, rest) = rows.split_at(count);
         let keys = deleted.iter().map(|(key, _)| *key);
-        let record = lz4_flex::compress_prepend_size(&encode(keys.clone()));
+        let record = lz4_flex::block::compress_prepend_size(&encode(keys.clone()));
         let number = self.collected.records.end.to_be_bytes();
         writer.write_records(TABLE, [(&number[..], Some(&record[..]))].into_iter())?;
         if self.collected.runs.is_empty() {

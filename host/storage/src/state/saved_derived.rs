@@ -270,7 +270,7 @@ impl Update {
     ) -> Result<(), StorageError> {
         let mut rows = Vec::new();
         for (number, kind, content) in &self.added {
-            let record = [&[*kind], &lz4_flex::compress_prepend_size(content)[..]].concat();
+            let record = [&[*kind], &lz4_flex::block::compress_prepend_size(content)[..]].concat();
             rows.push((number.to_be_bytes(), Some(record)));
         }
         rows.extend(self.deleted.iter().map(|number| (number.to_be_bytes(), None)));
@@ -304,7 +304,7 @@ fn read_records<T: Send>(
             let record = records.get(&number.to_be_bytes()[..]).map_err(failed)?;
             let record = record.ok_or_else(malformed)?;
             if let Some(compressed) = values.value(record.value())?.strip_prefix(&[kind]) {
-                let rows = lz4_flex::decompress_size_prepended(compressed).ok();
+                let rows = lz4_flex::block::decompress_size_prepended(compressed).ok();
                 converted.push(rows.and_then(&convert).ok_or_else(malformed)?);
             }
         }

@@ -32,8 +32,8 @@ impl<'a> Value<'a> {
     pub(super) fn compress(plain: &'a [u8], buffer: &'a mut Vec<u8>) -> Self {
         let room = lz4_flex::block::get_maximum_output_size(plain.len());
         buffer.resize(buffer.len().max(room), 0);
-        let length =
-            lz4_flex::compress_into(plain, buffer).expect("the buffer has room for any result");
+        let length = lz4_flex::block::compress_into(plain, buffer)
+            .expect("the buffer has room for any result");
         if length + LENGTH_BYTES >= plain.len() - plain.len() / LEAST_SAVING_DIVISOR {
             return Self::plain(plain);
         }
@@ -47,7 +47,7 @@ impl<'a> Value<'a> {
         }
         let length = self.plain_bytes();
         buffer.resize(buffer.len().max(length), 0);
-        match lz4_flex::decompress_into(self.bytes, &mut buffer[..length]) {
+        match lz4_flex::block::decompress_into(self.bytes, &mut buffer[..length]) {
             Ok(written) if written == length => Some(&buffer[..length]),
             _ => None,
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 pub use redb::StorageBackend;
 
 use crate::FileOpener;
@@ -78,7 +78,7 @@ impl Content {
     }
 
     /// A random content that a power loss could leave now.
-    pub fn image(&self, random: &mut impl Rng) -> Vec<u8> {
+    pub fn image(&self, random: &mut impl RngExt) -> Vec<u8> {
         let mut image = self.durable.clone();
         let choice = random.random_range(0..=self.lengths.len());
         if choice > 0 {

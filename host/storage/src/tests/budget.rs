@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use redb::StorageBackend;
 use tempfile::TempDir;
 

@@ -1,7 +1,7 @@
 //! The cache grows with the file, while views of the earlier instance of redb stay valid.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{OTHER, applied_state, rows_of, scratch, seed, specs};
 use crate::{State, files};

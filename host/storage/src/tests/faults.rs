@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::power_loss_log::{LogModel, random_batch};
 use super::{ROWS, applied_state, durable_rows, seed, specs};

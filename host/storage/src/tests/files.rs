@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{ROWS, applied_state, seed, specs};
 use crate::{Log, LogBatch, State, StorageError, Tables, files};

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{INDEX, OTHER, ROWS, applied_state, rows_of, seed, specs};
 use crate::{

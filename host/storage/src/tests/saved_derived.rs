@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{INDEX, ROWS, applied_state, rows_of, scratch, seed, specs};
 use crate::testing::install;

@@ -10,7 +10,7 @@ use std::ops::{Range, RangeInclusive};
 use bytes::Bytes;
 use prost::encoding::encode_varint;
 use rand::rngs::SmallRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 /// The magic number of Kubernetes' protobuf encoding, and the tag of the stamp's field.
 const HEAD: &[u8] = b"k8s\0\x09";

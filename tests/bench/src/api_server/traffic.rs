@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Result;
 use rand::distr::weighted::WeightedIndex;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::resource::{Resource, scattered};
 use super::watcher::Watcher;

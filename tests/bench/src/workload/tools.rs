@@ -133,6 +133,9 @@ fn write_backup(path: &Path, keys: u64) -> Result<()> {
     let mut file = writer.finish_seeking()?.1.into_inner()?;
     file.rewind()?;
     let mut sum = Sha256::new();
-    std::io::copy(&mut file, &mut sum)?;
+    let mut block = vec![0; 1 << 20];
+    while let length @ 1.. = std::io::Read::read(&mut file, &mut block)? {
+        sum.update(&block[..length]);
+    }
     Ok(file.write_all(&sum.finalize())?)
 }

@@ -187,8 +187,6 @@ export class Script {
 
 /** A value that `JSON.stringify` prints as a number with all its digits. */
 export function exact(number: bigint): unknown {
-  // Node.js 20 has no `rawJSON`, and the test host's lease IDs are small.
-  if (Number.isSafeInteger(Number(number))) return Number(number);
   return (JSON as JSON & { rawJSON(text: string): unknown }).rawJSON(String(number));
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use instar_config::limits::SLOW_PEER_ALLOWANCE;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use tests::check::{Rows, Timeline};
 use tests::client::Client;

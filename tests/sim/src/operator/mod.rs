@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use proto::instar::v1 as pb;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::plan::{Operator, one_of};
 use crate::work::{Actor, operate};

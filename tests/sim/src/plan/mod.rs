@@ -13,7 +13,7 @@ use std::time::Duration;
 use instar_config::limits;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 pub use self::fault::Fault;
 pub use self::operator::{Disaster, Loss, Mistake, Operator};
@@ -384,6 +384,6 @@ fn low_limits(random: &mut StdRng) -> BTreeMap<&'static str, u64> {
     limits
 }
 
-pub fn one_of<T: Copy>(random: &mut impl Rng, choices: &[T]) -> T {
+pub fn one_of<T: Copy>(random: &mut impl RngExt, choices: &[T]) -> T {
     *choices.choose(random).expect("there are choices")
 }

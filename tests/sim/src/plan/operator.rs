@@ -1,6 +1,6 @@
 //! What a seed decides about its operator. `operator` does it.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::one_of;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use instar_archive::job::{Job, Message, Task};
 use instar_archive::{Catalog, Store, Summary, Target};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::time::sleep;
 

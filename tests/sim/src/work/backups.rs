@@ -10,7 +10,7 @@ use instar_etcd::backup::{Backup, ExtraSelection};
 use instar_etcd::restore::Restore;
 use instar_storage::NewMember;
 use proto::etcdserverpb as pb;
-use rand::Rng;
+use rand::RngExt;
 use sha2::{Digest, Sha256};
 use tests::check::Timeline;
 use tests::client::Client;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use futures_util::future::join_all;
 use proto::etcdserverpb as pb;
-use rand::Rng;
+use rand::RngExt;
 use tests::client::{prefix, within};
 
 use super::{Actor, REQUEST_TIMEOUT};

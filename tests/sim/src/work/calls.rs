@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 use tests::client::{Client, prefix, put_op, within};
 use tokio::time::sleep;

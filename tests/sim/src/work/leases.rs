@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
-use rand::Rng;
+use rand::RngExt;
 use tests::check::leases::{Health, LeaseObservation, LeaseRecording, LeaseState, check_lease};
 use tests::client::{prefix, within};
 

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use proto::instar::v1 as pb;
 use proto::instar::v1::machine_client::MachineClient;
-use rand::Rng;
+use rand::RngExt;
 use tests::client::{Client, Service};
 use tonic::{Code, Status};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use proto::etcdserverpb as pb;
-use rand::Rng;
+use rand::RngExt;
 use tests::client::within;
 
 use super::{Actor, REQUEST_TIMEOUT, operate};

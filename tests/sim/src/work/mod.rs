@@ -27,7 +27,7 @@ use hyper_util::rt::TokioIo;
 use proto::instar::v1::upgrade_client::UpgradeClient;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::client::{Client, Service, Token, within};
 use tokio::time::sleep;
 use tonic::Status;

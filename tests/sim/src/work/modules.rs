@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use proto::instar::v1 as pb;
 use proto::instar::v1::module_client::ModuleClient;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 use tests::client::{Client, Service, prefix, within};
 use tokio::time::sleep;

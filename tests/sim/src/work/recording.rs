@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use proto::etcdserverpb as pb;
-use rand::Rng;
+use rand::RngExt;
 use tests::check::{Operation, Recording, Rows, Timeline, check_among_other_writes};
 use tests::client::{Client, within};
 use tests::load::{Mix, Recorder, states};

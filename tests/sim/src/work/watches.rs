@@ -8,7 +8,7 @@ use anyhow::{Result, anyhow, ensure};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::mvccpb::{Event, KeyValue, event::EventType};
-use rand::Rng;
+use rand::RngExt;
 use tests::check::{GroundTruth, Observation, Row, Session, Timeline, check_watch};
 use tests::client::{Client, prefix, within};
 use tests::load::PREFIX;

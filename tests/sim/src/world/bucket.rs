@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use instar_archive::{Object, Store, StoreError};
 use instar_config::ArchiveUrl;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{MEMBER_HOSTS, Until, heap, world};
 

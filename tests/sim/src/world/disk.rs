@@ -20,7 +20,7 @@ use instar_env::file::{Allocation, SimulatedFile, Space};
 use instar_storage::testing::disk::{Disk, SECTOR, StorageBackend};
 use instar_storage::{Log, LogState};
 use parking_lot::{Mutex, MutexGuard};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::{Death, Member, Until, heap, libc_calls, world};
@@ -175,7 +175,7 @@ impl MemberDisk {
 
 impl Member {
     /// Flips a random bit in a sector that holds data, if the file has one.
-    pub fn flip_bit(&self, file: DataFile, random: &mut impl Rng) -> io::Result<()> {
+    pub fn flip_bit(&self, file: DataFile, random: &mut impl RngExt) -> io::Result<()> {
         let path = self.directory().join(file.path());
         let Ok(bytes) = fs::read(&path) else { return Ok(()) };
         let is_used = |offset: &usize| bytes[*offset..].iter().take(SECTOR).any(|byte| *byte != 0);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use instar_env::file::{Allocation, SimulatedFile, Space};
 use instar_env::simulator::{Connection, Listener, Pending};
 use instar_env::{Bug, RarePath, Simulator};
-use rand::Rng;
+use rand::RngExt;
 
 use super::member::Process;
 use super::{Member, World, names, network};

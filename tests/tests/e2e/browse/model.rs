@@ -14,7 +14,7 @@ use proto::instar::v1::{
 };
 use proto::mvccpb::KeyValue;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, Service, everything};
 use tests::cluster::Member;

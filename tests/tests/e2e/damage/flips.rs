@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::everything;
 use tests::cluster::{ClusterSpec, Flip, Member};

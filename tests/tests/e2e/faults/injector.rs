@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tests::client::within;
 use tests::cluster::{Cluster, Flip, Fsync, Member, Shape};

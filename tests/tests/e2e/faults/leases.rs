@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use proto::etcdserverpb as pb;
 use proto::mvccpb::event::EventType;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::check::leases::{Health, LeaseObservation, LeaseRecording, LeaseState, check_lease};
 use tests::client::{Client, prefix, within};
 use tests::cluster::Cluster;

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix, put_op, within};
 use tests::cluster::{Cluster, Shape};

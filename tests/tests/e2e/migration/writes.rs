@@ -7,7 +7,7 @@ use futures_util::future::select_all;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::compare::TargetUnion;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::client::{Client, put_op, within};
 use tonic::Status;
 

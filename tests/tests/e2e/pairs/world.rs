@@ -200,7 +200,9 @@ impl World {
         let listed = self.root.succeeds(&["get", "--prefix", prefix]).await?;
         let lines = Vec::from_iter(listed.lines());
         Ok(lines
-            .chunks_exact(2)
+            .as_chunks::<2>()
+            .0
+            .iter()
             .map(|it| (it[0][prefix.len()..].to_owned(), it[1].to_owned()))
             .collect())
     }

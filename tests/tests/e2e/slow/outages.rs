@@ -97,8 +97,7 @@ pub async fn crashed_leader_is_replaced_before_election_timeout(
     ctx: TestContext,
 ) -> Result<Verdict> {
     let mut cluster = plan(&ctx).start().await?;
-    for at in 0..3 {
-        let member = &mut cluster.members[at];
+    for member in &mut cluster.members {
         member.terminate().await?;
         member.flags.push("--election-timeout=50000".into());
         member.start().await?;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
-use rand::RngCore;
+use rand::Rng;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix, within};
 use tests::cluster::POLL_INTERVAL;

@@ -9,7 +9,7 @@ use proto::etcdserverpb as pb;
 use proto::mvccpb::{Event, KeyValue};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix};
 use tests::cluster::ClusterSpec;

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
 use proto::mvccpb::Event;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::check::{GroundTruth, Observation, Session, check_watch};
 use tests::client::{Client, Target, connect_all, prefix, within};
 use tests::wait::Wait;

@@ -10,7 +10,7 @@ use proto::etcdserverpb::response_op::Response;
 use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::client::{Client, within};
 use tests::cluster::POLL_INTERVAL;
 

@@ -5,7 +5,7 @@ use proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use proto::etcdserverpb::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange};
 use proto::etcdserverpb::{self as pb, DeleteRangeRequest, PutRequest, RangeRequest};
 use proto::instar::kv::request::Kind;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::requests::{IntoKind, Keys, compact, grant, stream, time_to_live, txn};

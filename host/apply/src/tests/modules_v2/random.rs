@@ -6,7 +6,7 @@ use instar_runtime::BUILT_IN;
 use proto::etcdserverpb::AlarmType;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::instar::v1::{FailurePolicy, ModuleSettings};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use serde_json::{Value, json};
 

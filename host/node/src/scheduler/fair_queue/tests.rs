@@ -1,7 +1,7 @@
 //! Tests of the queueing policy. Each request's item is the number of its client.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 
@@ -264,8 +264,8 @@ fn random_operations_keep_the_limits_and_lose_no_request() {
             model.change(&mut queue, &mut random);
             model.settle(&mut queue);
         }
-        for number in 0..CLIENTS {
-            queue.hold(&client(number).id, std::mem::take(&mut model.memory[number]), 0);
+        for (number, held) in model.memory.iter_mut().enumerate() {
+            queue.hold(&client(number).id, std::mem::take(held), 0);
         }
         model.settle(&mut queue);
         while let Some((number, size)) = model.running.pop() {

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::stream::BoxStream;
 use openraft::entry::EntryPayload;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 use tokio::time::advance;
 use tokio_stream::wrappers::UnboundedReceiverStream;

@@ -128,7 +128,11 @@ impl Leaf {
             let end = u32::from_ne_bytes(*number);
             *number = (end - std::mem::replace(&mut start, end)).to_ne_bytes();
         }
-        Packed([&self.0[..NUMBER_BYTES], &lz4_flex::compress_prepend_size(&plain)].concat().into())
+        Packed(
+            [&self.0[..NUMBER_BYTES], &lz4_flex::block::compress_prepend_size(&plain)]
+                .concat()
+                .into(),
+        )
     }
 
     fn ends(&self) -> &[[u8; NUMBER_BYTES]] {
@@ -164,7 +168,8 @@ impl Packed {
     }
 
     pub fn unpack(&self) -> Leaf {
-        let Ok(mut plain) = lz4_flex::decompress_size_prepended(&self.0[NUMBER_BYTES..]) else {
+        let Ok(mut plain) = lz4_flex::block::decompress_size_prepended(&self.0[NUMBER_BYTES..])
+        else {
             unreachable!("this process has compressed the leaf");
         };
         let mut end = 0;

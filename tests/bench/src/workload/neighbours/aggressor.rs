@@ -8,7 +8,7 @@ use bytes::Bytes;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{self as pb, request_op};
 use proto::instar::v1::CallModuleRequest;
-use rand::RngCore;
+use rand::Rng;
 use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{self as pb, request_op};
 use proto::v3electionpb::{CampaignRequest, LeaderRequest};
-use rand::RngCore;
+use rand::Rng;
 
 use super::users::{User, Users};
 use crate::grpc::{self, Api, Endpoint, Rejected, Stream, framed};

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
-use rand::Rng;
+use rand::RngExt;
 use tests::check::leases::LeaseRecording;
 use tests::client::{Client, within};
 use tonic::Status;

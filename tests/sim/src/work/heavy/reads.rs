@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use futures_util::future::try_join_all;
-use rand::Rng;
+use rand::RngExt;
 use tests::client::{Client, prefix, within};
 
 use super::{Failure, fill, repeat, value};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use proto::etcdserverpb as pb;
-use rand::Rng;
+use rand::RngExt;
 use tests::check::leases::EXPIRY_TOLERANCE;
 use tests::client::{Client, prefix, within};
 use tonic::Status;

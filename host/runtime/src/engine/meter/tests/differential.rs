@@ -5,7 +5,7 @@
 //! import in turn takes all of it away.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use wasmtime::component::{Component, Linker};
 use wasmtime::{
     AsContextMut, Caller, Engine, Func, Global, InstanceAllocationStrategy, Module, Store,

@@ -3,7 +3,7 @@
 //! They import `probe`, and call it often, above all around bulk instructions. Lengths are mostly
 //! constants that have passed through locals, blocks and loops.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

@@ -8,7 +8,7 @@ mod specification;
 use std::sync::LazyLock;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::engine::{GuestKind, engine};
