@@ -57,7 +57,7 @@ pub const MALFORMED_LINE_INTERVAL: Duration = Duration::from_secs(1);
 /// The part of a header's name that such a line shows.
 pub const LOGGED_NAME_BYTES: usize = 64;
 /// Connections in the whole server that may have `WIDE_CONNECTION_WINDOW_BYTES`: 512 MiB in total.
-/// Others keep the initial window.
+/// Under a memory limit, they are as many as the budget for messages allows. Others keep the initial window.
 pub const WIDE_CONNECTIONS: usize = 64;
 /// The budget for the overhead of unread request frames, which h2 counts as 256 bytes per small
 /// frame. Each call needs room for its first frame.

@@ -104,7 +104,9 @@ pub(crate) fn serve_with<C: Backend>(
     let (grace, grace_given) = watch::channel(None);
     let settings = Arc::new(settings);
     let large_messages = Arc::new(MessageBudget::new(settings.large_messages_bytes));
-    let wide_connections = Arc::new(Semaphore::new(limits::WIDE_CONNECTIONS));
+    let wide_windows =
+        settings.large_messages_bytes / limits::WIDE_CONNECTION_WINDOW_BYTES as usize;
+    let wide_connections = Arc::new(Semaphore::new(limits::WIDE_CONNECTIONS.min(wide_windows)));
     let threads = backends.len();
     let calls =
         Arc::new(Calls::new(descriptors::methods(), threads, settings.grpc.extensive_metrics));

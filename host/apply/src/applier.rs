@@ -280,8 +280,7 @@ impl Applier {
             self.outputs.feed.collect(&overlay, keys.filter(|_| derived.is_none()), &outcomes);
         let writes = overlay.into_writes();
         let rows = Waiters::rows_of(&writes).map_err(io::Error::other)?;
-        // A comparison would hold all rows of a large delete in memory.
-        if has_modules || writes.has_spilled() {
+        if has_modules {
             self.outputs.shadows.skip(commands.len())
         } else {
             self.feed_shadow_run(entries, &commands, &outcomes, &writes, cost)
@@ -379,6 +378,10 @@ impl Applier {
         writes: &Writes,
         cost: Cost,
     ) {
+        // A comparison would hold all rows of a large delete in memory.
+        if writes.has_spilled() {
+            return self.outputs.shadows.skip(commands.len());
+        }
         self.outputs.shadows.observe(entries, || ShadowBatch {
             view: self.state.view(),
             commands: commands.to_vec(),

@@ -270,10 +270,11 @@ pub const MIN_MEMORY_LIMIT_BYTES: u64 = 64 << 20;
 /// responses of large reads that are being built or sent have the same again, and so do those of
 /// huge reads. Above a budget, further work waits.
 pub const IN_FLIGHT_BYTES: usize = 512 << 20;
-/// That budget is at most the memory limit divided by this.
+/// The budget for messages is at most the memory limit divided by this. A member holds about four copies of a write.
+pub const MESSAGE_MEMORY_DIVISOR: u64 = 16;
+/// That for responses is at most the memory limit divided by this.
 pub const IN_FLIGHT_MEMORY_DIVISOR: u64 = 4;
-/// The least budget. It holds the largest request, and one slow connection cannot use up its
-/// client's share of it.
+/// The least budget for responses. One slow connection cannot use up its client's share of it.
 pub const MIN_IN_FLIGHT_BYTES: usize = 128 << 20;
 
 /// Log lines queued for output. Further ones are dropped and counted.

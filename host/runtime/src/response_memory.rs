@@ -29,6 +29,15 @@ struct Used {
     bytes: usize,
     /// How many claims have been returned after their responses were built.
     responses: u64,
+    /// What claims have returned since the allocator last gave memory back to the system.
+    freed_bytes: usize,
+}
+
+impl Used {
+    fn free(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.freed_bytes += bytes;
+    }
 }
 
 impl ResponseMemory {
@@ -58,10 +67,17 @@ impl ResponseMemory {
         let limit = self.shared_bytes + if is_large { 0 } else { self.shared_bytes / 2 };
         let mut used = self.used.lock();
         let total = used.bytes - *held + bytes;
-        if total <= limit {
-            (used.bytes, *held) = (total, bytes);
+        if total > limit {
+            return false;
         }
-        total <= limit
+        (used.bytes, *held) = (total, bytes);
+        // The allocator keeps freed pages for seconds, and may place the next response beside them.
+        if used.freed_bytes > self.shared_bytes / 8 {
+            used.freed_bytes = 0;
+            drop(used);
+            instar_env::memory::release_freed_now();
+        }
+        true
     }
 }
 
@@ -137,7 +153,7 @@ impl Claim {
     pub fn end_attempt(&self) -> Option<Shortage> {
         let mut state = self.state.lock();
         let shortage = state.shortage?;
-        self.memory.used.lock().bytes -= std::mem::take(&mut *state).held_bytes;
+        self.memory.used.lock().free(std::mem::take(&mut *state).held_bytes);
         Some(shortage)
     }
 
@@ -153,7 +169,7 @@ impl Claim {
         let held = if bytes > CLAIM_FREE_BYTES { bytes.min(state.held_bytes) } else { 0 };
         if held < state.held_bytes {
             let mut used = self.memory.used.lock();
-            used.bytes -= std::mem::replace(&mut state.held_bytes, held) - held;
+            used.free(std::mem::replace(&mut state.held_bytes, held) - held);
             used.responses += 1;
         }
         held > 0

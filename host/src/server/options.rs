@@ -29,7 +29,7 @@ pub(super) fn api_settings(
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
         max_request_bytes: config.max_request_bytes,
-        large_messages_bytes: config.caches.in_flight_bytes(),
+        large_messages_bytes: config.caches.message_bytes(),
         quota_backend_bytes: config.quota_backend_bytes,
         election_timeout: config.election_timeout(),
         http: config.http.clone(),

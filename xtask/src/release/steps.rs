@@ -43,7 +43,8 @@ const SUITES: [(&str, &[&str]); 8] = [
 /// The end-to-end cases that run the commands on the pages.
 const PAGE_CASES: [&str; 1] = ["tutorial::"];
 /// Those that read the pages of `Inputs::Reference`.
-const REFERENCE_CASES: [&str; 3] = ["library::", "progress::commands_", "starts::"];
+const REFERENCE_CASES: [&str; 4] =
+    ["library::", "memory::every_command", "progress::commands_", "starts::"];
 
 pub struct Step {
     pub name: String,
@@ -326,7 +327,7 @@ mod tests {
     /// Otherwise a change to a page could break a test whose result is kept.
     #[test]
     fn only_known_files_name_the_path_of_a_page() {
-        const READERS: [&str; 11] = [
+        const READERS: [&str; 12] = [
             "ctl/src/programs/tests.rs",
             "host/api/src/tests/resources.rs",
             "host/config/src/settings/tests/flags_page.rs",
@@ -334,6 +335,7 @@ mod tests {
             "tests/src/tidy",
             "tests/tests/e2e/kubernetes/recipes.rs",
             "tests/tests/e2e/library.rs",
+            "tests/tests/e2e/memory/mod.rs",
             "tests/tests/e2e/progress/commands.rs",
             "tests/tests/e2e/starts.rs",
             "tests/tests/e2e/tutorial",

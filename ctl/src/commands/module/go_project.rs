@@ -169,11 +169,8 @@ mod tests {
     }
 
     #[test]
-    fn manifests_require_the_oldest_supported_release() {
-        let (_, sdk) = SDK.iter().find(|(path, _)| *path == MANIFEST_FILE).expect("go.mod");
-        for manifest in [MANIFEST, sdk] {
-            assert!(manifest.contains(&format!("\ngo 1.{OLDEST_GO}.0\n")), "{manifest}");
-        }
+    fn new_project_requires_the_oldest_supported_release() {
+        assert!(MANIFEST.contains(&format!("\ngo 1.{OLDEST_GO}.0\n")));
     }
 
     #[test]

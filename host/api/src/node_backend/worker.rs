@@ -52,7 +52,7 @@ impl NodeBackend {
             Arc::new(NodeBackend {
                 watches: Hub::new(shared.node.feed.clone(), number, pages.clone())
                     .with_recent_bytes(watch_cache_bytes - previous_bytes)
-                    .with_queue_bytes(caches.in_flight_bytes() / handle_count),
+                    .with_queue_bytes(caches.message_bytes() / handle_count),
                 previous_values: previous_values.clone(),
                 memory_limit_bytes: caches.memory_bytes(),
                 shared: shared.clone(),

@@ -65,7 +65,13 @@ impl Caches {
         self.initial_bytes / 8
     }
 
-    /// The budget for large requests in flight, and that for large responses.
+    /// The budget for large requests in flight, and that for the events that wait for slow watchers.
+    pub fn message_bytes(&self) -> usize {
+        let part = self.memory_bytes().unwrap_or(u64::MAX) / limits::MESSAGE_MEMORY_DIVISOR;
+        usize::try_from(part).unwrap_or(usize::MAX).min(limits::IN_FLIGHT_BYTES)
+    }
+
+    /// The size of the unsent responses at which the scheduler starts no further large read.
     pub fn in_flight_bytes(&self) -> usize {
         let part = self.memory_limit_bytes.unwrap_or(u64::MAX) / limits::IN_FLIGHT_MEMORY_DIVISOR;
         let part = usize::try_from(part).unwrap_or(usize::MAX);

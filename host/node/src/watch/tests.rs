@@ -89,7 +89,7 @@ impl PastEvents for Rows {
         }
         // Simulate a slow read.
         tokio::task::yield_now().await;
-        let is_too_large = self.has_large_revisions && page.keys.len() % 3 == 2;
+        let is_too_large = self.has_large_revisions && page.keys.len() > 2;
         Ok((!is_too_large).then(|| page.encode_to_vec().into()))
     }
 

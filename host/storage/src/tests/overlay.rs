@@ -121,7 +121,7 @@ fn spilled_batches_match_the_model() {
     let mut random = StdRng::seed_from_u64(seed());
     let directory = tempfile::tempdir().unwrap();
     let (path, cache) = (directory.path(), crate::limits::STATE_CACHE_BYTES);
-    let budget = crate::DiskBudget::open(path, &path.join("log"), None).unwrap();
+    let budget = crate::DiskBudget::open(path, path, None).unwrap();
     let mut state = State::open_within(path, &files(), &specs(), cache..=cache, budget).unwrap();
     state.write_in_background().unwrap();
     let mut model = Model::new();
