@@ -308,7 +308,6 @@ declare namespace Api {
   type Session = {
     read_only: boolean;
     certificate_name: string;
-    max_request_bytes: number;
     version: string;
     commit: string;
   };
@@ -326,11 +325,34 @@ declare namespace Api {
     parts: { text: string; changed: boolean }[];
   };
 
+  /** The jobs of `plans.rs`. */
+  type Job =
+    | { restore: { prefix: Base64; revision: Int } }
+    | { revert: { key: Base64; value?: Base64; lease: Int; seen: Int; drops_lost_lease: boolean } }
+    | { copy: { from: Base64; to: Base64; overwrites: boolean } }
+    | { import: { to?: Base64; overwrites: boolean } };
+  type Plan = {
+    digest: string;
+    lines: string[];
+    written: number;
+    kept: number;
+    leased: number;
+    conflicts: number;
+    is_large: boolean;
+    file_prefix: Base64 | null;
+  };
+
   /** The request and response of each call. A name without a slash is not an RPC. */
   type Calls = {
     "session": [Empty, Session];
     "findings": [Empty, { findings: Finding[] }];
     "library": [Empty, { modules: { name: string; summary: string }[] }];
+    "plan": [{ job: Job; digest?: string }, Plan];
+    "export": [
+      { prefix: Base64; revision: Int; start: Base64 | null },
+      { lines: string; keys: number; next: Base64 | null },
+    ];
+    "Browse/LastDelete": [{ prefix: Base64 }, { revision?: Int; keys?: Int }];
     "format": [{ value: Base64 }, Formatted];
     "diff": [{ old: string; new: string }, { hunks: DiffLine[][] }];
 

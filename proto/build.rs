@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-const FILES: [&str; 18] = [
+const FILES: [&str; 19] = [
     "etcd/api/etcdserverpb/raft_internal.proto",
     "etcd/api/v3electionpb/v3election.proto",
     "etcd/api/v3lockpb/v3lock.proto",
@@ -17,6 +17,7 @@ const FILES: [&str; 18] = [
     "instar/machine.proto",
     "instar/module.proto",
     "instar/peer.proto",
+    "instar/plan.proto",
     "instar/takeover.proto",
     "instar/tenant.proto",
     "instar/token.proto",

@@ -13,6 +13,8 @@ use crate::error::Error;
 use crate::files::{File, Files};
 use crate::member::Member;
 use crate::message::{self, Body};
+use crate::plans::{self, Plans};
+use crate::remote::Remote;
 use crate::tools::Tools;
 use crate::{backup, diff, findings, format, guard, methods};
 
@@ -22,7 +24,6 @@ pub struct Settings {
     /// The names that requests without TLS may use, in addition to IP addresses and `localhost`.
     pub host_names: Vec<String>,
     pub member_id: u64,
-    pub max_request_bytes: u32,
     /// The git commit of the member's binary.
     pub commit: &'static str,
 }
@@ -42,6 +43,7 @@ pub struct Console {
     settings: Settings,
     files: Files,
     tools: Tools,
+    plans: Plans,
 }
 
 /// Whether a request passes the console's checks of its host name and origin. `host_names` are
@@ -61,7 +63,7 @@ pub fn not_served(method: &Method) -> Response<Body> {
 
 impl Console {
     pub fn new(settings: Settings, files: &[File]) -> Console {
-        Console { settings, files: Files::new(files), tools: Tools::new() }
+        Console { settings, files: Files::new(files), tools: Tools::new(), plans: Plans::default() }
     }
 
     /// Serves a request for `/ui` or a path below it.
@@ -117,12 +119,16 @@ impl Console {
         if head.headers.get(AUTHORIZATION).is_some_and(HeaderValue::is_empty) {
             head.headers.remove(AUTHORIZATION);
         }
+        let remote =
+            || Remote { member: on.member, token: head.headers.get(AUTHORIZATION).cloned() };
         match name {
+            "plan" if self.settings.read_only => Err(Error::ReadOnly),
+            "plan" => self.plans.respond(&remote(), body).await,
+            "export" => plans::export_page(&remote(), body).await,
             "session" => message::json(&json!({
                 "read_only": self.settings.read_only,
                 "certificate_name": on.certificate_name.unwrap_or_default(),
                 "member_id": self.settings.member_id.to_string(),
-                "max_request_bytes": self.settings.max_request_bytes,
                 "version": PRODUCT_VERSION,
                 "commit": self.settings.commit,
             })),

@@ -31,6 +31,9 @@ pub(crate) enum Error {
     TooLarge(usize, &'static str),
     #[error("instar: the console is busy with other values; retry in a moment")]
     Busy,
+    /// A job was refused. The text says why, and what to do.
+    #[error("{0}")]
+    Plan(String),
     #[error("instar: {0} timed out")]
     Timeout(&'static str),
     #[error("instar: internal error in the console: {0}")]
@@ -58,6 +61,7 @@ impl Error {
             Error::Invalid(_) => (3, StatusCode::BAD_REQUEST),
             Error::TooLarge(..) => (8, StatusCode::PAYLOAD_TOO_LARGE),
             Error::Busy => (8, StatusCode::TOO_MANY_REQUESTS),
+            Error::Plan(_) => (9, StatusCode::BAD_REQUEST),
             Error::Timeout(_) => (4, StatusCode::GATEWAY_TIMEOUT),
             Error::Internal(_) => (13, StatusCode::INTERNAL_SERVER_ERROR),
             Error::Call(error) => (error.code, error.http_status),

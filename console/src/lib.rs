@@ -9,6 +9,7 @@
 //! | `api/metrics` | GET | `console` |
 //! | `api/findings` | POST | `findings` |
 //! | `api/backup` | POST | `backup` |
+//! | `api/plan`, `api/export` | POST | `plans` |
 //! | `api/format`, `api/diff` | POST | `format` and `diff`, which `tools` runs |
 //!
 //! - The console has no privileges and stores nothing. It reaches the cluster only through
@@ -27,6 +28,8 @@ mod limits;
 mod member;
 mod message;
 mod methods;
+mod plans;
+mod remote;
 #[cfg(test)]
 mod tests;
 mod tools;

@@ -33,3 +33,9 @@ pub const CONSOLE_DIFF_LINES: usize = 250_000;
 pub const CONSOLE_DIFF_INLINE_BYTES: usize = 3 << 20;
 /// How long a diff looks for common lines and words. It then reports the rest as replaced.
 pub const CONSOLE_DIFF_TIMEOUT: Duration = Duration::from_secs(1);
+/// A request for a plan, with its file, may be this many times the size of the largest plan.
+pub const CONSOLE_PLAN_FILE_FACTOR: u64 = 2;
+/// The keys of each action that the preview of a plan names.
+pub const CONSOLE_PLAN_LISTED_KEYS: u64 = 5;
+/// A page of an export ends once it has this size.
+pub const CONSOLE_EXPORT_PAGE_BYTES: usize = 8 << 20;

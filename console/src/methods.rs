@@ -46,6 +46,7 @@ pub(crate) const METHODS: &[(&str, Access)] = &[
     ("etcdserverpb.Auth/RoleDelete", Write),
     ("etcdserverpb.Auth/RoleGrantPermission", Write),
     ("etcdserverpb.Auth/RoleRevokePermission", Write),
+    ("instar.v1.Browse/LastDelete", Read),
     ("instar.v1.Browse/Level", Read),
     ("instar.v1.Browse/Search", Read),
     ("instar.v1.Browse/Measure", Read),

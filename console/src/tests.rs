@@ -65,13 +65,7 @@ struct Fixture {
 
 fn fixture(read_only: bool) -> Fixture {
     let host_names = vec!["listed.test".to_owned()];
-    let settings = Settings {
-        read_only,
-        host_names,
-        member_id: u64::MAX,
-        max_request_bytes: 9,
-        commit: "0123abcd",
-    };
+    let settings = Settings { read_only, host_names, member_id: u64::MAX, commit: "0123abcd" };
     Fixture { console: Console::new(settings, &FILES), member: Mock::default(), is_secure: false }
 }
 
@@ -189,7 +183,6 @@ async fn session_describes_the_member() {
         "read_only": true,
         "certificate_name": "",
         "member_id": "18446744073709551615",
-        "max_request_bytes": 9,
         "version": instar_config::PRODUCT_VERSION,
         "commit": "0123abcd",
     });

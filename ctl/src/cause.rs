@@ -57,6 +57,7 @@ causes! {
     TooManyOperations ["etcdserver: too many operations in txn request"];
     TooLarge ["etcdserver: request is too large", "grpc: *larger than max*",
         "trying to send message larger than max*", "Error, *coded message length too large: *"];
+    ResponseTooLarge ["instar: *; set a limit and read in pages, or use RangeStream"];
     Http2Error ["h2 protocol error*"] => "the endpoint does not accept gRPC without TLS: try https://";
     NotGrpc ["protocol error: *", "grpc-status header missing*"];
     ModulePanic ["instar: the module *: it panicked"] =>
@@ -64,7 +65,8 @@ causes! {
     ModuleOutOfBounds ["instar: the module *: wasm trap: out of bounds memory access"] =>
         "deep recursion or large arrays may have overflowed the module's 128 KiB stack";
     /// A put under a mount is a call, which cannot have a lease. Their number is checked first.
-    UnderMount(InvalidArgument) ["*a put under a mount calls a module*", "*a transaction can make at most * calls"];
+    UnderMount(InvalidArgument) ["*a put under a mount calls a module*", "*a transaction can make at most * calls",
+        "instar: * is under a mount, so a put would call a module"];
     NoModuleService(Unimplemented) ["*service instar.v1.Module*"];
     UnknownProcedure(Unimplemented) ["there is no procedure *", "there is no such procedure *",
         "there is no query *", "*version 1 of the module interface*"];

@@ -243,7 +243,8 @@ impl Client {
         Ok(())
     }
 
-    fn limits(&self) -> (usize, usize) {
+    /// The largest request and the largest response.
+    pub fn limits(&self) -> (usize, usize) {
         let or = |given: usize, default: usize| if given == 0 { default } else { given };
         (
             or(self.settings.request_bytes_max, REQUEST_BYTES_MAX),

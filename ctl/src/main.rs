@@ -85,13 +85,20 @@ fn run(root: &'static Command, args: impl Iterator<Item = OsString>) -> Result<(
             result
         }
         Err(error) => {
+            // For `diff`, the usual status would mean a difference.
+            let is_diff =
+                error.usage.as_ref().is_some_and(|path| path.len() == 2 && path[1].name == "diff");
             let after = match error.usage {
                 Some(path) => command_line::usage(&path),
                 None => format!("Run '{} --help' for usage.", root.name),
             };
             let message = failure::without_private_keys(&error.message);
             err_line!("Error: {message}\n{after}");
-            Err(Failure::silent(failure::ERROR))
+            Err(Failure::silent(if is_diff {
+                commands::key_file::diff::TROUBLE
+            } else {
+                failure::ERROR
+            }))
         }
     }
 }

@@ -9,12 +9,14 @@ pub mod leasepb;
 mod load;
 mod machines;
 mod modules;
+mod plans;
 mod serving;
 mod upgrade;
 
 pub use alarm::{Alarm, AlarmKind, LOST_WRITES_ADVICE};
 pub use keys::{after_prefix, prefix_end};
 pub use machines::is_built_in;
+pub use plans::PlanSize;
 pub use upgrade::{member_label, upload_disagreement};
 
 /// An encoded `FileDescriptorSet` of all packages below, including the HTTP annotations of etcd's

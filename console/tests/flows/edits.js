@@ -126,13 +126,19 @@ export async function deletesAndChangesAreUndone(tab, cluster) {
   await tab.confirm("Delete");
   await cluster.put("/undo/0001", "new");
   await cluster.post("lease/revoke", { ID: revoked });
+  await tab.visit("keys/edit", { key: "/undo/0001" });
+  await editor(tab).fill("newer");
+  await save(tab);
   await undo();
+  await tab.sees(/skip +\/undo\/revoked/, tab.dialog);
   await tab.checkAccessible();
+  await tab.press("Restore", tab.dialog);
+  await tab.sees("1 key would be skipped", tab.dialog);
+  await tab.dialog.getByLabel("Skip those keys").check();
   await tab.confirm("Restore");
-  await tab.sees("Wrote 70 keys, and kept 1 that existed");
-  await tab.sees("Skipped 1 key whose lease is gone: /undo/revoked");
-  await tab.press("Dismiss", tab.page.locator(".toast.bad"));
-  assert.deepEqual([await cluster.count("/undo/"), await cluster.value("/undo/0001")], [71, "new"]);
+  await tab.sees("Wrote 70 keys; 1 kept with another value; 1 skipped");
+  await tab.press("Dismiss", tab.page.locator(".toast.offer"));
+  assert.deepEqual([await cluster.count("/undo/"), await cluster.value("/undo/0001")], [71, "newer"]);
 
   await tab.visit("keys/key", { key: "/undo/leased" });
   await tab.press("Delete");
@@ -160,16 +166,19 @@ export async function prefixIsCopiedExportedImportedAndDeleted(tab, cluster) {
     ["/to0", "neighbour"],
   ]);
   for (const name of ["a", "b"]) await cluster.put(`/from/${name}`, large);
+  await cluster.put("/from/lock", "", await cluster.lease(3600));
   await tab.visit("keys", { prefix: "/from/" });
   await tab.press("Export");
-  await tab.sees("150 keys", tab.dialog);
+  await tab.sees("151 keys", tab.dialog);
   const { file } = await tab.download(() => tab.confirm("Export"));
 
   await tab.press("Copy");
   await tab.dialog.getByLabel("To prefix").fill("/to/");
+  await tab.sees(/create +\/to\/0001/, tab.dialog);
   await tab.checkAccessible();
-  await tab.confirm("Copy 150 keys");
-  await tab.sees("Wrote 149 keys, and kept 1 that existed");
+  await tab.dialog.getByLabel("Write one large revision").check();
+  await tab.confirm("Copy");
+  await tab.sees("Wrote 149 keys; 1 kept with another value; 1 skipped for their leases");
   assert.deepEqual([await cluster.count("/to/"), await cluster.value("/to/0000")], [150, "kept"]);
 
   await tab.sees("to/", tab.main.getByRole("navigation", { name: "Path" }));
@@ -187,9 +196,12 @@ export async function prefixIsCopiedExportedImportedAndDeleted(tab, cluster) {
   const upload = (/** @type {Buffer} */ buffer) =>
     tab.dialog.getByLabel("File").setInputFiles({ name: "a.json", mimeType: "", buffer });
   await upload(Buffer.from(MARKUP));
-  await tab.sees("The file is not an export");
+  await tab.sees("expected a JSON object");
+  await upload(fs.readFileSync(file).subarray(0, -17));
+  await tab.sees("the export that begins here lacks");
   await upload(fs.readFileSync(file));
   await tab.sees("150 keys", tab.dialog);
+  await tab.dialog.getByLabel("Write one large revision").check();
   await tab.confirm("Import");
   assert.equal(await cluster.count("/to/"), 150);
   assert.ok((await cluster.value("/to/b")) === large.toString("latin1"));
@@ -208,20 +220,18 @@ export async function outputOfEtcdctlIsImportedUnderItsOwnKeys(tab, cluster) {
 }
 
 /** @type {Flow} */
-export async function keysWithoutValuesAreImportedOnlyAfterAWarning(tab, cluster) {
+export async function keysWithoutValuesAreNotImported(tab, cluster) {
   await cluster.put("/names/a", "kept");
   const buffer = Buffer.from(JSON.stringify({ kvs: [{ key: btoa("/names/a") }] }));
   await tab.visit("keys", { prefix: "/names/" });
   await tab.press("Import");
   await tab.dialog.getByLabel("File").setInputFiles({ name: "a.json", mimeType: "", buffer });
-  await tab.sees("The file has no values", tab.dialog);
   await tab.dialog.getByLabel("Overwrite keys that exist").check();
+  await tab.sees(/no key has a value/i, tab.dialog);
   await tab.press("Import", tab.dialog);
-  await tab.sees("confirm the empty ones", tab.dialog);
+  await tab.sees("Nothing was written", tab.dialog);
   assert.equal(await cluster.value("/names/a"), "kept");
-  await tab.dialog.getByLabel("Write empty values").check();
-  await tab.confirm("Import");
-  assert.equal((await cluster.get("/names/a"))?.value, undefined);
+  await tab.press("Cancel", tab.dialog);
 }
 
 /** @type {Flow} */
@@ -245,13 +255,22 @@ export async function revertRestoresTheLeaseOrWarns(tab, cluster) {
   await tab.sees("without a lease, and never expires", tab.dialog);
   await tab.confirm("Revert");
   assert.equal(await cluster.value("/reverted"), "leased");
+
+  await cluster.put("/reverted", "oops", await cluster.lease(3600));
+  await tab.visit("keys/history", { key: "/reverted" });
+  await tab.press(/^Revert/, tab.row("Update").last());
+  await tab.confirm("Revert");
+  assert.equal((await cluster.get("/reverted"))?.lease, undefined);
 }
 
 /** @type {Flow} */
 export async function prefixThatAnotherClientEmptiedOffersHistoryAndUndo(tab, cluster) {
+  const empty = () => cluster.post("kv/deleterange", { key: btoa("/emptied/"), range_end: btoa("/emptied0") });
+  await cluster.putAll(numbered("/emptied/", 2, "stale"));
+  for (let at = 0; at < 12; at++) await cluster.put("/elsewhere", "before");
+  await empty();
   await cluster.putAll(numbered("/emptied/", 3, "old"));
-  for (let at = 0; at < 8; at++) await cluster.put("/elsewhere", "before");
-  await cluster.post("kv/deleterange", { key: btoa("/emptied/"), range_end: btoa("/emptied0") });
+  await empty();
   for (let at = 0; at < 5; at++) await cluster.put("/elsewhere", "after");
   await tab.visit("keys", { prefix: "/emptied/" });
   await tab.sees(/Revision .* deleted 3 keys/);

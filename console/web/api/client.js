@@ -13,7 +13,7 @@ const UPLOAD_CHUNK_BYTES = 256 * 1024;
 /** For calls that wait for every member to compile a component. */
 export const LONG = { timeoutMs: 600_000 };
 
-/** @typedef {{ signal?: AbortSignal, timeoutMs?: number }} Options */
+/** @typedef {{ signal?: AbortSignal, timeoutMs?: number, file?: Blob }} Options */
 
 /**
  * Session storage belongs to one origin and tab. A cookie would also go to the host's other ports.
@@ -71,7 +71,7 @@ function explained(error) {
 }
 
 /** @param {string} name @param {string} body @param {Options} options */
-async function post(name, body, { signal, timeoutMs }) {
+async function post(name, body, { signal, timeoutMs, file }) {
   for (;;) {
     const isSignIn = name === "Auth/Authenticate";
     const token = isSignIn ? "" : credentials.token();
@@ -83,7 +83,7 @@ async function post(name, body, { signal, timeoutMs }) {
         ...(token && { authorization: token }),
         ...(isSignIn && { "grpc-metadata-instar-may-sign-out": "true" }),
       },
-      body,
+      body: file ? new Blob([body, "\n", file]) : body,
       signal: AbortSignal.any(signals),
     });
     if (response.ok) return response;

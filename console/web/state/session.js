@@ -6,7 +6,6 @@ import { Code, hasCode, messageOf } from "../api/error.js";
 export const session = {
   isReadOnly: false,
   certificateName: "",
-  maxRequestBytes: 0,
   /** The binary that served the pages. */
   version: "",
   commit: "",
@@ -27,7 +26,6 @@ export async function loadSession() {
   const loaded = await call("session", {});
   session.isReadOnly = loaded.read_only;
   session.certificateName = loaded.certificate_name;
-  session.maxRequestBytes = loaded.max_request_bytes;
   session.version = loaded.version;
   session.commit = loaded.commit;
 }

@@ -17,7 +17,8 @@ const RETRY_MS = 2000;
 export const toasts = h("div", { class: "toasts", role: "status" });
 
 /**
- * An error stays until it is dismissed, and a success until the next toast at the latest.
+ * An error stays until it is dismissed, a success with a button for a minute, and any other success
+ * until the next toast at the latest.
  * @param {string} text @param {"good" | "bad"} [tone] @param {Child} [action] A button.
  */
 export function toast(text, tone = "good", action = undefined) {
@@ -29,15 +30,16 @@ export function toast(text, tone = "good", action = undefined) {
   );
   const shown = h(
     "div",
-    `toast ${tone}`,
+    `toast ${tone}${action ? " offer" : ""}`,
     icon(tone === "good" ? "check" : "warning"),
     h("p", "", text),
     action,
     close,
   );
-  toasts.querySelector(".good")?.remove();
+  toasts.querySelector(".good:not(.offer)")?.remove();
   toasts.append(shown);
-  if (toasts.children.length > KEPT_TOASTS) toasts.firstElementChild?.remove();
+  const others = toasts.querySelectorAll(".toast:not(.offer)");
+  if (others.length > KEPT_TOASTS) others[0].remove();
   if (tone === "good") setTimeout(remove, action ? ACTION_TOAST_MS : TOAST_MS);
 }
 

@@ -165,6 +165,20 @@ impl Invocation {
         })
     }
 
+    pub fn unset(&mut self, name: &str) {
+        self.given.remove(name);
+    }
+
+    /// The flags that are set, each as `--name` or `--name=value`.
+    pub fn given_flags(&self) -> Vec<String> {
+        let words = self.given.iter().flat_map(|(name, value)| match value {
+            Value::Bool(true) => vec![format!("--{name}")],
+            Value::List(list) => list.iter().map(|text| format!("--{name}={text}")).collect(),
+            _ => vec![format!("--{name}={}", self.shown(name))],
+        });
+        words.collect()
+    }
+
     /// Formats a flag's value as Go does.
     pub fn shown(&self, name: &str) -> String {
         match self.value(name) {

@@ -10,10 +10,11 @@ use base64::engine::general_purpose::STANDARD;
 use instar_archive::job::{Revision, RevisionFilter, SAMPLE_KEYS};
 use instar_archive::{Target, format_time};
 use instar_config::logging::printable;
+use instar_plan::read::{Span, prefix_span};
 
 use super::archive::job::Replayer;
 use super::support::moment;
-use super::support::past_events::{self, End, Span, check_revision, prefix_span};
+use super::support::past_events::{self, End, check_revision};
 use super::support::progress::connect_for_long_request;
 use super::support::revision_times::RevisionTimes;
 use super::support::text_table::text_table;

@@ -246,6 +246,16 @@ const DOWNGRADE: Command =
                 .run(|invocation| Box::pin(downgrade::cancel(invocation))),
         ]);
 
+/// The flags for a second cluster.
+pub const DESTINATION: [Flag; 6] = [
+    flag("dest-cert", Kind::Text, "", "client TLS certificate file for the destination"),
+    flag("dest-key", Kind::Text, "", "client TLS private key file for the destination"),
+    flag("dest-cacert", Kind::Text, "", "CA bundle for verifying the destination's certificates"),
+    flag("dest-insecure-transport", Kind::Bool, "true", "connect to the destination without TLS"),
+    flag("dest-user", Kind::Text, "", "name[:password] at the destination"),
+    flag("dest-password", Kind::Text, "", "password, if --dest-user does not include it"),
+];
+
 const MAKE_MIRROR: Command = Command::new(
     "make-mirror",
     "[options] <destination>",
@@ -268,12 +278,12 @@ const MAKE_MIRROR: Command = Command::new(
     ),
     flag("dest-prefix", Kind::Text, "", "prefix that replaces --prefix at the destination"),
     flag("no-dest-prefix", Kind::Bool, "", "strip the prefix at the destination"),
-    flag("dest-cert", Kind::Text, "", "client TLS certificate file for the destination"),
-    flag("dest-key", Kind::Text, "", "client TLS private key file for the destination"),
-    flag("dest-cacert", Kind::Text, "", "CA bundle for verifying the destination's certificates"),
-    flag("dest-insecure-transport", Kind::Bool, "true", "connect to the destination without TLS"),
-    flag("dest-user", Kind::Text, "", "name[:password] at the destination"),
-    flag("dest-password", Kind::Text, "", "password, if --dest-user does not include it"),
+    DESTINATION[0],
+    DESTINATION[1],
+    DESTINATION[2],
+    DESTINATION[3],
+    DESTINATION[4],
+    DESTINATION[5],
 ])
 .run(|invocation| Box::pin(make_mirror::run(invocation)));
 

@@ -7,8 +7,9 @@ use super::tenant::TENANT;
 use super::{etcdctl, etcdutl};
 use crate::command_line::{Command, Kind, flag};
 use crate::commands::cluster::upgrade;
-use crate::commands::key_file::{export, import};
+use crate::commands::key_file::{diff, export, import};
 use crate::commands::kv::definitions::{DEL, DEL_FLAGS, KV};
+use crate::commands::support::bulk;
 use crate::commands::{console, doctor, migrate, rehearse, top};
 
 pub static ROOT: Command =
@@ -52,6 +53,7 @@ const IMPORT: Command = Command::new(
 .examples(&[
     ("instarctl import app.jsonl --dry-run", "check the file, and list what would be written"),
     ("instarctl import app.jsonl --dest-prefix /copy/", "write its keys under another prefix"),
+    ("instarctl import app.jsonl --prune", "make the prefix equal to the file"),
 ])
 .flags(&[
     flag("dest-prefix", Kind::Text, "", "replace the prefix of each key with this one"),
@@ -59,10 +61,47 @@ const IMPORT: Command = Command::new(
     flag("overwrite", Kind::Bool, "", "overwrite keys that exist with another value"),
     flag("keep-existing", Kind::Bool, "", "keep such keys, and import the others"),
     flag("drop-leases", Kind::Bool, "", "also import keys that had a lease; they never expire"),
-    flag("dry-run", Kind::Bool, "", "list what would be written, and write nothing"),
+    flag(
+        "prune",
+        Kind::Bool,
+        "",
+        "overwrite, and delete the prefix's other keys, except leased ones",
+    ),
+    bulk::YES,
+    bulk::DRY_RUN,
+    bulk::ATOMIC,
+    bulk::MAX_TXN_OPS,
 ])
 .takes_bytes()
 .run(|invocation| Box::pin(import::run(invocation)));
+
+const DIFF: Command = Command::new(
+    "diff",
+    "[options] <prefix or file> [prefix or file]",
+    "Compares two prefixes or key files; the name of a file ends with .json or .jsonl, or begins with ./",
+)
+.group(KV)
+.examples(&[
+    ("instarctl diff /prod/ /staging/", "compare two prefixes"),
+    ("instarctl diff app.jsonl", "compare a file with its prefix in the cluster"),
+    ("instarctl diff /app/ --rev 4711", "show what has changed since a revision"),
+    ("instarctl diff /app/ --dest-endpoints HOST:2379", "compare with another cluster"),
+])
+.flags(&[
+    flag("rev", Kind::Integer, "", "read the first prefix at this revision"),
+    flag("dest-rev", Kind::Integer, "", "read the second prefix at this revision"),
+    flag("dest-endpoints", Kind::Text, "", "read the second prefix from this cluster"),
+    flag("prefix", Kind::Text, "", "the prefix in a file, if it is not that of the export"),
+    flag("skip-leased", Kind::Bool, "", "leave out keys that have a lease on either side"),
+    etcdctl::DESTINATION[0],
+    etcdctl::DESTINATION[1],
+    etcdctl::DESTINATION[2],
+    etcdctl::DESTINATION[3],
+    etcdctl::DESTINATION[4],
+    etcdctl::DESTINATION[5],
+])
+.takes_bytes()
+.run(|invocation| Box::pin(diff::run(invocation)));
 
 const MIGRATE: Command = Command::new(
     "migrate",
@@ -219,9 +258,9 @@ const UPGRADE: Command =
             .run(|invocation| Box::pin(upgrade::finalise(invocation))),
         ]);
 
-static ALL: [Command; etcdctl::COMMANDS + 16] = {
+static ALL: [Command; etcdctl::COMMANDS + 17] = {
     let commands = etcdctl::commands(DEL.flags(DEL_FLAGS), DEFRAG);
-    let mut all = [HASHKV; etcdctl::COMMANDS + 16];
+    let mut all = [HASHKV; etcdctl::COMMANDS + 17];
     all[etcdctl::COMMANDS + 1] = MIGRATE;
     all[etcdctl::COMMANDS + 2] = DOCTOR;
     all[etcdctl::COMMANDS + 3] = MACHINE;
@@ -237,6 +276,7 @@ static ALL: [Command; etcdctl::COMMANDS + 16] = {
     all[etcdctl::COMMANDS + 13] = EXPORT;
     all[etcdctl::COMMANDS + 14] = IMPORT;
     all[etcdctl::COMMANDS + 15] = PROMOTE;
+    all[etcdctl::COMMANDS + 16] = DIFF;
     let mut at = 0;
     while at < commands.len() {
         all[at] = commands[at];

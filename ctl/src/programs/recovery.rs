@@ -3,6 +3,7 @@
 use super::etcdutl::IDENTITY;
 use super::module::SERVER;
 use crate::command_line::{Command, Flag, Kind, flag};
+use crate::commands::support::bulk;
 use crate::commands::{archive, history, undo};
 
 const RECOVERY: &str = "Recovery commands";
@@ -42,7 +43,7 @@ pub const UNDO: Command =
             ("instarctl undo --prefix /app/ --from-backup F", "make /app/ what it is in a backup"),
         ])
         .flags(&[
-            flag("rev", Kind::Integer, "", "revert this revision, except keys that changed since"),
+            flag("rev", Kind::Integer, "", "revert this revision"),
             flag("to-rev", Kind::Integer, "", "make the keys what they were at this revision"),
             flag("to-time", Kind::Text, "", "make the keys what they were at this time"),
             flag("from-backup", Kind::Text, "", "make the keys what they are in this backup file"),
@@ -55,9 +56,16 @@ pub const UNDO: Command =
                 "",
                 "restore keys whose lease is gone without one",
             ),
-            flag("yes", Kind::Bool, "", "do not ask for confirmation").short('y'),
-            flag("dry-run", Kind::Bool, "", "print the whole plan, and write nothing"),
-            flag("max-txn-ops", Kind::Unsigned, "128", "most keys in one transaction"),
+            flag(
+                "skip-conflicts",
+                Kind::Bool,
+                "",
+                "skip keys that have changed since, or whose lease is gone",
+            ),
+            bulk::YES,
+            bulk::DRY_RUN,
+            bulk::ATOMIC,
+            bulk::MAX_TXN_OPS,
             flag("skip-hash-check", Kind::Bool, "", "accept a backup file without a hash"),
             FROM_ARCHIVE,
             IDENTITY,

@@ -213,3 +213,14 @@ pub const GATEWAY_BYTES_PER_FIELD: usize = 1 << 10;
 /// The least work that the state machine estimates for a key that a write may return. It counts at most 1,000
 /// keys of a range that a transaction reads, and eight times this work for a deleted key.
 pub const LISTED_KEY_WORK_BYTES: usize = 256;
+
+/// The keys of a plan that is larger than a request.
+pub const LARGE_PLAN_KEYS: u64 = 50_000;
+/// Its keys and values, if the member has the memory.
+pub const LARGE_PLAN_BYTES: usize = 32 << 20;
+/// How many copies of a plan a member holds while it decodes, logs and applies the plan.
+pub const PLAN_COPIES: usize = 8;
+/// What a key adds to a plan's message, besides its value and two copies of itself.
+pub const PLAN_KEY_FRAMING_BYTES: u64 = 64;
+/// The rows in which Browse.LastDelete searches.
+pub const LAST_DELETE_BYTES: usize = 256 << 20;

@@ -46,7 +46,6 @@ impl Settings {
             read_only: self.http.console.read_only,
             host_names: self.http.console.host_names.clone(),
             member_id: self.member_id,
-            max_request_bytes: self.max_request_bytes,
             commit: self.build.commit,
         }
     }

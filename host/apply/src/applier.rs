@@ -44,7 +44,7 @@ use super::execution::Execution;
 use super::failure::{ApplyFailure, SequenceError};
 use super::handles::Handles;
 use super::machine::auto_rollback::Switch;
-use super::machine::context::MachineContext;
+use super::machine::context::{Base, MachineContext};
 use super::machine::shadow::{ShadowBatch, ShadowSlot};
 use super::machine::upload_views::UploadViews;
 use super::machine::{auto_rollback, environment};
@@ -244,7 +244,7 @@ impl Applier {
 
     fn context(&self) -> MachineContext<'_> {
         let ActiveComponents { machine, slots, .. } = &self.active;
-        MachineContext { state: &self.state, machine, slots, registry: &self.registry }
+        MachineContext { base: Base::Live(&self.state), machine, slots, registry: &self.registry }
     }
 
     /// Commits the execution of exactly these entries, then publishes the results.

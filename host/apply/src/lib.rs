@@ -72,6 +72,7 @@ pub use machine::standby::Standby;
 pub use module::activation::{HookState, hook_state};
 pub use module::commands::{is_disabled_by_failures, module_slots, row_prefix};
 pub use module::contents::measure_module;
+pub use module::dry_run::try_writes;
 pub use module::live_query::{Evaluation, LiveQuery, LiveResult, evaluate_live_query};
 pub use module::mounted::call_result;
 pub use module::mounts::{Mount, Mounts, Via};

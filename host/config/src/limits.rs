@@ -138,9 +138,9 @@ pub const QUERY_RESPONSE_BYTES: usize = 512 << 20;
 /// reads. They block the apply thread for at most a third of a second (`docs/benchmark.md`).
 pub const MODULE_FUEL: u64 = 40_000_000;
 /// Operations of one entry that are passed to a module, and changed keys that all modules together
-/// are notified of at once (about 10 ms to read). A request with more operations is rejected.
-/// More changes come in pages. In earlier environments such a request is rejected too, and modules
-/// are not notified of a single lease with more keys.
+/// are notified of at once (about 10 ms to read). More come in pages, except that a transaction with
+/// more operations is rejected if it is nested or has two branches. In earlier environments any such
+/// request is rejected, and modules are not notified of a single lease with more keys.
 pub const MODULE_EVENTS: usize = 1_000;
 /// The size of those keys and their old and new values.
 pub const MODULE_EVENT_BYTES: usize = 2 << 20;

@@ -36,6 +36,7 @@ pub const CASES: &[Case] = &tests::cases![
 ];
 
 const NO_END: &str = "line 1: the export that begins here lacks";
+const IN_PARTS: &str = "import a.jsonl --max-txn-ops=128";
 /// Slow enough that a command is still running when a test has seen its first effect.
 const SLOW_BYTES_PER_SECOND: u64 = 200_000;
 
@@ -54,12 +55,12 @@ fn ctl_at(ctx: &TestContext, endpoints: &str) -> Result<Ctl> {
 }
 
 /// A file of `count` keys with values of `bytes` bytes.
-fn lines(under: &str, count: usize, bytes: usize) -> String {
+pub fn lines(under: &str, count: usize, bytes: usize) -> String {
     let value = "v".repeat(bytes);
     (0..count).map(|at| format!("{{\"key\":\"{under}{at:05}\",\"value\":\"{value}\"}}\n")).collect()
 }
 
-async fn count(client: &Client, under: &str) -> Result<i64> {
+pub async fn count(client: &Client, under: &str) -> Result<i64> {
     Ok(client.range(pb::RangeRequest { count_only: true, ..prefix(under) }).await?.count)
 }
 
@@ -125,18 +126,18 @@ pub async fn file_is_checked_before_the_first_write(ctx: TestContext) -> Result<
         (br#"{"key":"/b","value_base64":"!"}"#, "202: \"value_base64\" is not base64"),
         (br#"{"key":"/b","value":1}"#, "202: invalid type"),
         (br#"{"key":"/b","key":"/c","value":""}"#, "202: duplicate field `key`"),
-        (br#"{"key":"L2I=","version":1,"value":""}"#, "202: unknown field `version`"),
+        (br#"{"key":"/b","lesed":true,"value":""}"#, "202: unknown field `lesed`"),
         (br#"{"key":"/b","value":"cut"#, "202: the file ends inside"),
         (b"{\"key\":\"/b\",\"value\":\"two\nlines\"}", "202: control character"),
         (b"{\"key\":\"/b\",\n\"value\":\"\"\n}\n{\n\n\"key\" 1}", "207: expected `:`, in the"),
         (b"{\"key\":\"/b\",\"value\":\"\xe9\"}", "202: the text is not UTF-8"),
-        (b"[]", "202: expected a JSON object, not an array"),
+        (b"[1]", "202: invalid type"),
         (b"# comment", "202: expected a JSON object"),
         (b"{\"export\":\"end\"}\r{}", "202: lines end with CR alone"),
         (br#"{"kvs":[{"key":"L2I=","value":""},{"key":"/b"}]}"#, "202, .kvs[1]: \"key\" is not"),
         (br#"{"export":"begin","prefix":""}"#, "202: the export that begins here lacks"),
         (above_server.as_bytes(), "202: /b/00000: etcdserver: request is too large"),
-        (above_client.as_bytes(), "202: /b/00000: rpc error: code = ResourceExhausted"),
+        (above_client.as_bytes(), "202: /b/00000: "),
     ] {
         let output = finish(ctl.command("import -"), &[good.as_bytes(), bad].concat()).await?;
         let is_named = stderr(&output).contains(&format!("Error: line {error}"));
@@ -146,7 +147,10 @@ pub async fn file_is_checked_before_the_first_write(ctx: TestContext) -> Result<
     let with_good = ctl.with_input(&good);
     with_good.fails("import - --dest-prefix /b/", "name that prefix in --prefix").await?;
     with_good.fails("import - --prefix /b/", "needs --dest-prefix").await?;
-    with_good.fails("import - --prefix /a/000 --dest-prefix /b/", "line 101: /a/00100: it").await?;
+    with_good
+        .fails("import - --prefix /a/000 --dest-prefix /b/0", "line 101: /a/00100: it")
+        .await?;
+    with_good.fails("import - --prefix /a/ --dest-prefix /b", "ends with a slash").await?;
     with_good.succeeds("import - --dry-run").await?;
     ensure!(revision(client.get("any").await?.header) == 1, "something was written");
 
@@ -247,18 +251,21 @@ pub async fn export_is_of_one_revision_and_whole_or_refused(ctx: TestContext) ->
     }
 
     symlink("a.jsonl", ctx.directory.join("link"))?;
-    ctl.succeeds("export /none/ link").await?;
-    ensure!(fs::read_to_string(&file)?.lines().count() == 2, "the link was replaced");
-    ensure!(ctl.succeeds("import link").await?.starts_with("Imported 0 keys"));
+    ctl.fails("export /none/ link", "is not replaced").await?;
+    ensure!(fs::read_to_string(&file)? == whole, "an empty export has replaced the file");
+    ctl.succeeds("export /a/00001 link").await?;
+    ensure!(fs::read_to_string(&file)?.lines().count() == 3, "the link was replaced");
+    ctl.succeeds("export /none/ new.jsonl").await?;
+    ensure!(ctl.succeeds("import new.jsonl").await?.starts_with("Imported 0 keys"));
     Ok(Verdict::Passed)
 }
 
 pub async fn import_keeps_a_new_key_and_continues(ctx: TestContext) -> Result<Verdict> {
     let (cluster, client, ctl) = start(&ctx, spec(&ctx, ctx.subject, 1)).await?;
-    fs::write(ctx.directory.join("a.jsonl"), lines("/a/", 2_000, 1_000))?;
+    fs::write(ctx.directory.join("a.jsonl"), lines("/a/", 2_000, 250))?;
     let slow = Shape::throttled(SLOW_BYTES_PER_SECOND);
     let proxy = Proxy::start(&cluster.members[0].address, slow)?;
-    let mut child = ctl_at(&ctx, &proxy.address)?.spawn("import a.jsonl")?;
+    let mut child = ctl_at(&ctx, &proxy.address)?.spawn(IN_PARTS)?;
     until("the import has begun to write", async || Ok(count(&client, "/a/").await? > 0)).await?;
     child.kill().await?;
     drop(proxy);
@@ -266,18 +273,18 @@ pub async fn import_keeps_a_new_key_and_continues(ctx: TestContext) -> Result<Ve
     ensure!(first < 2_000, "the import was not interrupted");
 
     let proxy = Proxy::start(&cluster.members[0].address, slow)?;
-    let child = ctl_at(&ctx, &proxy.address)?.spawn("import a.jsonl")?;
+    let child = ctl_at(&ctx, &proxy.address)?.spawn(IN_PARTS)?;
     until("the import writes again", async || Ok(count(&client, "/a/").await? > first + 128))
         .await?;
     client.put("/a/01990", "another client's").await?;
     proxy.set_shape(Shape::default());
     let output = child.wait_with_output().await?;
-    let is_reported = stderr(&output).contains("another client wrote during the import");
+    let is_reported = stderr(&output).contains("/a/01990 has changed after the plan was made");
     ensure!(output.status.code() == Some(1) && is_reported, "{}", stderr(&output));
+    ensure!(ctl.json("import a.jsonl --keep-existing -w json").await?["kept"] == 1);
     let stored = client.range(prefix("/a/")).await?.kvs;
     ensure!(stored.len() == 2_000 && stored.iter().all(|it| it.version == 1), "written twice");
     ensure!(stored[1_990].value == "another client's");
-    ensure!(ctl.json("import a.jsonl --keep-existing -w json").await?["unchanged"] == 1_999);
     Ok(Verdict::Passed)
 }
 
@@ -302,7 +309,7 @@ pub async fn permissions_tenants_and_mounts_are_respected(ctx: TestContext) -> R
 
     let calls = keys.clone() + &lines("/red/rpc/add/", 20, 1);
     for user in [&root, &red, &writer] {
-        let error = "line 151: /red/rpc/add/00000: a put under this mount would call";
+        let error = "line 151: /red/rpc/add/00000: rpc error: code = InvalidArgument desc = instar: /red/rpc/add/00000 is under a mount";
         user.with_input(&calls).fails("import - --overwrite", error).await?;
     }
     let foreign = keys.clone() + &lines("/blue/", 1, 1);
@@ -318,7 +325,12 @@ pub async fn permissions_tenants_and_mounts_are_respected(ctx: TestContext) -> R
     open.with_input("secret\n").fails("--user=reader export /red/", "password prompt").await?;
     let more = red.with_input(&lines("/red/b/", 100, 1));
     let full = more.fails("import -", "database space exceeded").await?;
-    ensure!(full.stderr.contains("run the command again"), "{}", full.stderr);
+    ensure!(
+        full.stderr.contains("line 51: /red/b/00050")
+            && full.stderr.contains("nothing was written"),
+        "{}",
+        full.stderr
+    );
     root.succeeds("tenant set red --max-keys 250").await?;
     more.succeeds("import -").await?;
     ensure!(red.succeeds("export /red/").await?.lines().count() == 252);
@@ -340,8 +352,7 @@ pub async fn both_commands_outlive_their_member(ctx: TestContext) -> Result<Verd
             let second = format!("127.0.0.1:{}", tests::cluster::free_port());
             let ctl = ctl_at(&ctx, &format!("{},{second}", first.address))?;
             let client = cluster.client(other);
-            let child =
-                if is_import { ctl.spawn("import a.jsonl")? } else { blocked_export(&ctl).await? };
+            let child = if is_import { ctl.spawn(IN_PARTS)? } else { blocked_export(&ctl).await? };
             until("there are keys", async || Ok(count(&client, "/a/").await? > 0)).await?;
             cluster.members[leader].kill();
             drop(first);

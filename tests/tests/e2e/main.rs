@@ -64,6 +64,7 @@ mod overload;
 mod own_machine;
 mod pairs;
 mod peer_urls;
+mod plans;
 mod progress;
 mod raw;
 mod recovery;
@@ -398,6 +399,7 @@ fn main() -> ExitCode {
         faults::CASES,
         hosts::CASES,
         key_files::CASES,
+        plans::CASES,
         load::CASES,
         diagnosis::CASES,
         lost_disks::CASES,

@@ -5,19 +5,19 @@
 
 import { call } from "../../api/client.js";
 import { isCompacted } from "../../api/error.js";
-import { getKey, swap } from "../../api/keys.js";
+import { getKey } from "../../api/keys.js";
 import { watch } from "../../api/watch.js";
 import { decode, encode } from "../../lib/bytes.js";
-import { count, hexId, moment, size } from "../../lib/format.js";
-import { bytesIn, go, keyHref } from "../../lib/route.js";
+import { count, hexId, size } from "../../lib/format.js";
+import { bytesIn } from "../../lib/route.js";
 import { mayWrite } from "../../state/session.js";
 import { fill, h, patch } from "../../ui/dom.js";
-import { button, failure, loaded, toast } from "../../ui/feedback.js";
-import { ask, field, select } from "../../ui/form.js";
-import { card, link, muted, notice, row, state, table } from "../../ui/parts.js";
+import { button, failure, loaded } from "../../ui/feedback.js";
+import { field, select } from "../../ui/form.js";
+import { card, code, link, muted, notice, row, state, table } from "../../ui/parts.js";
 import { diffView } from "../../ui/value.js";
 import { authors, keyHeading } from "./parts.js";
-import { isGone, undoChange } from "./undo.js";
+import { revertJob, revertKey, revisionTimes } from "./undo.js";
 import { changeBadge } from "./watch.js";
 
 /** @import { Visit } from "../../lib/route.js" @import { Column } from "../../ui/parts.js" */
@@ -26,53 +26,34 @@ const PAGE_VERSIONS = 20;
 /** The most versions that a search keeps, newest first. */
 const KEPT_VERSIONS = 200;
 
-/**
- * The lease that a revert gives a key, and what the user should know about it. Without one, the key
- * keeps the lease that it has.
- * @param {Api.KeyValue} version @param {Api.KeyValue | undefined} current
- */
-async function leaseAfterRevert({ lease }, current) {
-  if (lease === current?.lease) return {};
-  if (lease && !(await isGone(lease))) {
-    return { lease, note: notice("info", `The key gets its lease ${hexId(lease)} back`) };
+/** @param {Api.KeyValue} version @param {Api.KeyValue | undefined} current */
+async function leaseNote({ lease }, current) {
+  if (lease === current?.lease) return undefined;
+  if (lease && (await call("Lease/LeaseTimeToLive", { ID: lease, keys: false })).TTL !== "-1") {
+    return notice("info", `The key gets its lease ${hexId(lease)} back`);
   }
-  const effect = current?.lease
-    ? `The key keeps its lease ${hexId(current.lease)}, and expires with it.`
-    : "The key is written without a lease, and never expires.";
   const cause = lease ? "The lease of that version is gone" : "That version had no lease";
-  return { note: notice("warn", cause, effect) };
-}
-
-/**
- * When each revision was made. The member keeps fewer of the older times.
- * @param {AbortSignal} signal @returns {Promise<(revision: Api.Int) => string>}
- */
-async function revisionTimes(signal) {
-  const { times = [] } = await call("Cluster/RevisionTimes", {}, { signal });
-  return (revision) => {
-    const run = times.find(({ last }) => Number(last) >= Number(revision));
-    if (!run) return "";
-    const time = moment(new Date(Number(run.time_ms)));
-    return Number(run.first) <= Number(revision) ? time : `Before ${time}`;
-  };
+  return notice("warn", cause, "The key is written without a lease, and never expires.");
 }
 
 /** @param {Bytes} key @param {Api.KeyValue} version */
 async function revert(key, version) {
-  const [current, value] = [await getKey(key), decode(version.value)];
-  const text = h(
-    "p",
-    "",
-    `Writes the value of revision ${count(version.mod_revision)} as a new revision.`,
-  );
-  const { lease, note } = await leaseAfterRevert(version, current);
-  const fields = [text, note, await diffView("Changes", decode(current?.value), value)];
-  const isDone = await ask({ title: "Revert", verb: "Revert", isWide: true }, fields, async () => {
-    const { isSaved } = await swap(key, current, value, lease);
-    if (!isSaved) throw new Error("The key has changed in the meantime. Cancel, and revert again.");
-    toast(`Reverted to revision ${count(version.mod_revision)}.`);
-  });
-  if (isDone) go(keyHref(key));
+  const current = await getKey(key);
+  const text = `Writes the value of revision ${count(version.mod_revision)} as a new revision.`;
+  const notes = [h("p", "", text), await leaseNote(version, current)];
+  await revertKey("Revert", notes, revertJob(key, version, current, true), current);
+}
+
+/** @param {Bytes} key @param {Api.WatchEvent} last The key's newest version. */
+async function undoChange(key, { kv, type }) {
+  const [current, revision] = [type ? undefined : kv, count(kv.mod_revision)];
+  const before = await getKey(key, { revision: String(BigInt(kv.mod_revision) - 1n) });
+  const command = code(`instarctl undo --rev ${kv.mod_revision}`);
+  const text = [
+    h("p", "", before ? `Makes the key what it was before revision ${revision}.` : "Deletes the key."),
+    h("p", "", "To undo all of that revision, run ", command, "."),
+  ];
+  await revertKey("Undo", text, revertJob(key, before, current), current);
 }
 
 class History {

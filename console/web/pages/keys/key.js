@@ -12,7 +12,7 @@ import { confirmDanger, saveFile } from "../../ui/form.js";
 import { card, code, facts, link, notice, state } from "../../ui/parts.js";
 import { valueView } from "../../ui/value.js";
 import { authors, keyHeading, nameOf, parentOf } from "./parts.js";
-import { offerUndo } from "./undo.js";
+import { offerUndo, revertJob } from "./undo.js";
 
 /** @import { Visit } from "../../lib/route.js" */
 
@@ -24,7 +24,7 @@ async function deleteKey(kv) {
     const { isSaved } = await swap(key, kv, undefined);
     if (!isSaved)
       throw new Error("The key has changed since this page was loaded. Reload it first.");
-    offerUndo(label(key), 1, () => [[kv]]);
+    offerUndo(label(key), revertJob(key, kv, undefined));
   });
   if (isDone) go(prefixHref(parentOf(key)));
 }

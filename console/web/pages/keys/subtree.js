@@ -1,23 +1,19 @@
-// Exports, imports, copies and deletes everything under a prefix. Each dialog first shows a count.
-//
-// An export has the `kvs` of `etcdctl get -w json`, so that output can be imported too.
+// Exports, imports, copies and deletes everything under a prefix.
 
-import { countKeys, deleteKnown, pages } from "../../api/keys.js";
+import { LONG, call } from "../../api/client.js";
+import { countKeys, deleteKnown } from "../../api/keys.js";
 import { decode, encode, fromLabel, label } from "../../lib/bytes.js";
 import { count, counted } from "../../lib/format.js";
 import { go, prefixHref } from "../../lib/route.js";
 import { fill, h } from "../../ui/dom.js";
-import { problem } from "../../ui/feedback.js";
+import { toast } from "../../ui/feedback.js";
 import { ask, checkbox, chosenFile, field, input, saveFile } from "../../ui/form.js";
-import { code, notice } from "../../ui/parts.js";
-import { progress, write } from "./bulk.js";
-import { offerUndo } from "./undo.js";
-
-/** @import { Pair } from "../../api/keys.js" */
+import { bar, code } from "../../ui/parts.js";
+import { Preview } from "./bulk.js";
+import { offerUndo, restoreJob } from "./undo.js";
 
 /** A delete of this many keys must be confirmed by typing. */
 const MANY_KEYS = 100;
-const NOT_ATOMIC = "Keys are written in several transactions, without their leases.";
 
 /** @param {number} keys @param {Bytes} prefix */
 function subject(keys, prefix) {
@@ -30,147 +26,66 @@ function subject(keys, prefix) {
 /** @param {Bytes} prefix */
 export async function exportPrefix(prefix) {
   const { keys, revision } = await countKeys(prefix);
-  const shown = progress(keys);
+  const shown = Object.assign(bar("Progress", 0, keys), { hidden: true });
   const text = h(
     "p",
     "",
     "Saves ",
     subject(keys, prefix),
-    ` as of revision ${count(revision)} to a JSON file.`,
+    ` as of revision ${count(revision)} to a file, as instarctl export does.`,
   );
   await ask({ title: "Export keys", verb: "Export" }, [text, shown], async (signal) => {
-    const parts = [new Blob([`{"prefix":"${encode(prefix)}","kvs":[`])];
+    /** @type {[Blob[], Api.Base64 | null]} */
+    let [parts, start] = [[], null];
     Object.assign(shown, { hidden: false, value: 0 });
-    for await (const kvs of pages(prefix, revision, signal)) {
-      const lines = kvs.map(({ key, value = "" }) => `\n${JSON.stringify({ key, value })}`);
+    do {
+      /** @type {Api.Calls["export"][1]} */
+      const page = await call("export", { prefix: encode(prefix), revision, start }, { ...LONG, signal });
       // The browser may keep a blob on disk, unlike a string.
-      parts.push(new Blob([parts.length > 1 ? "," : "", lines.join(",")]));
-      shown.value += kvs.length;
-    }
-    saveFile(
-      `instar-keys-${revision}.json`,
-      new Blob([...parts, "\n]}\n"], { type: "application/json" }),
-    );
+      parts = [...parts, new Blob([page.lines])];
+      [start, shown.value] = [page.next, shown.value + page.keys];
+    } while (start);
+    saveFile(`instar-keys-${revision}.jsonl`, new Blob(parts, { type: "application/jsonl" }));
   });
 }
 
 /** @param {Bytes} prefix */
 export async function copyPrefix(prefix) {
-  const { keys, revision } = await countKeys(prefix);
-  const [target, shown] = [input({ required: true, value: label(prefix) }), progress(keys)];
+  const { keys } = await countKeys(prefix);
+  const target = input({ required: true, value: label(prefix) });
   const overwrite = checkbox("Overwrite keys that exist");
-  const fields = [
-    h("p", "", "Copies ", subject(keys, prefix), `. ${NOT_ATOMIC}`),
-    field("To prefix", target),
-    overwrite.element,
-    shown,
-  ];
-  const isDone = await ask(
-    { title: "Copy keys", verb: `Copy ${counted(keys, "key")}` },
-    fields,
-    (signal) => {
-      const to = fromLabel(target.value);
-      if (to === prefix) throw new Error("Choose another prefix.");
-      async function* copies() {
-        for await (const kvs of pages(prefix, revision, signal)) {
-          yield kvs.map((kv) => ({
-            key: to + decode(kv.key).slice(prefix.length),
-            value: decode(kv.value),
-          }));
-        }
-      }
-      return write(copies(), overwrite.box.checked, shown, signal);
-    },
-  );
-  if (isDone) go(prefixHref(fromLabel(target.value)));
-}
-
-/**
- * The keys of an export, and the prefix that it names. The output of etcdctl names none.
- * @param {File} file
- */
-async function readExport(file) {
-  try {
-    /** @type {unknown} */
-    const parsed = JSON.parse(await file.text());
-    const { prefix, kvs } = /** @type {{ prefix?: string, kvs: Api.KeyValue[] }} */ (parsed);
-    const [from, values] = [
-      decode(prefix),
-      new Map(kvs.map((kv) => [decode(kv.key), decode(kv.value)])),
-    ];
-    if (values.size > 0 && [...values.keys()].every((key) => key !== "" && key.startsWith(from))) {
-      const pairs = [...values].map(([key, value]) => ({ key, value }));
-      return { from, pairs, hasValues: kvs.some((kv) => kv.value !== undefined) };
-    }
-  } catch (cause) {
-    throw new Error("The file is not an export, or the output of etcdctl get -w json.", { cause });
-  }
-  throw new Error("The file has no keys, or a key outside its own prefix.");
+  const preview = new Preview(() => {
+    const [from, to] = [prefix, fromLabel(target.value)].map(encode);
+    return to === from || to === "" ? undefined : { job: { copy: { from, to, overwrites: overwrite.box.checked } } };
+  });
+  target.oninput = overwrite.box.onchange = () => void preview.refresh();
+  const fields = [h("p", "", "Copies ", subject(keys, prefix), "."), field("To prefix", target), overwrite.element];
+  if (await preview.ask({ title: "Copy keys", verb: "Copy" }, fields)) go(prefixHref(fromLabel(target.value)));
 }
 
 /** @param {Bytes} prefix */
 export async function importPrefix(prefix) {
-  const [picker, preview, shown] = [
-    input({ type: "file", required: true, accept: ".json" }),
-    h("div"),
-    progress(0),
-  ];
-  const [overwrite, move] = [
-    checkbox("Overwrite keys that exist"),
-    checkbox("Move the keys under the current prefix"),
-  ];
-  const [emptyValues, warning] = [checkbox("Write empty values"), h("div", "stack")];
-  const read = async () => {
-    const { from, pairs, hasValues } = await readExport(chosenFile(picker));
-    const text = "It may be the output of --keys-only. Every key would be written empty.";
-    fill(
-      warning,
-      !hasValues && [notice("warn", "The file has no values", text), emptyValues.element],
-    );
-    if (!move.box.checked) return pairs;
-    return pairs.map(({ key, value }) => ({ key: prefix + key.slice(from.length), value }));
-  };
+  const picker = input({ type: "file", required: true });
+  const overwrite = checkbox("Overwrite keys that exist");
+  const move = checkbox("Move the keys under the current prefix");
+  const preview = new Preview(() => {
+    if (!picker.value) return undefined;
+    const job = { to: move.box.checked ? encode(prefix) : undefined, overwrites: overwrite.box.checked };
+    return { job: { import: job }, file: chosenFile(picker) };
+  });
   // Moving replaces the file's prefix. If that is unknown, or the keys are here already, it would
   // repeat a part of their names.
   const suggestMove = async () => {
-    const { from, pairs } = await readExport(chosenFile(picker));
-    const isHere = pairs.every(({ key }) => key.startsWith(prefix));
-    move.box.checked = from !== "" && !isHere;
+    move.box.checked = false;
+    const from = decode((await preview.refresh())?.plan.file_prefix ?? "");
+    if (from === "" || from.startsWith(prefix) || prefix.startsWith(from)) return;
+    move.box.checked = true;
+    await preview.refresh();
   };
-  const describe = (/** @type {Pair[]} */ pairs) =>
-    h(
-      "p",
-      "",
-      "Writes ",
-      h("strong", "", counted(pairs.length, "key")),
-      ", starting with ",
-      code(label(pairs[0].key)),
-      `. ${NOT_ATOMIC}`,
-    );
-  const show = (/** @type {Promise<void>} */ ready) =>
-    void ready
-      .then(read)
-      .then(describe, problem)
-      .then((it) => fill(preview, it));
-  picker.onchange = () => picker.value && show(suggestMove());
-  move.box.onchange = () => picker.value && show(Promise.resolve());
-  const fields = [
-    field("File", picker),
-    prefix !== "" && move.element,
-    overwrite.element,
-    preview,
-    warning,
-    shown,
-  ];
-  const isDone = await ask({ title: "Import keys", verb: "Import" }, fields, async (signal) => {
-    const pairs = await read();
-    if (warning.hasChildNodes() && !emptyValues.box.checked) {
-      throw new Error("Choose a file with values, or confirm the empty ones.");
-    }
-    shown.max = pairs.length;
-    await write([pairs], overwrite.box.checked, shown, signal);
-  });
-  if (isDone) go();
+  picker.onchange = () => void suggestMove();
+  move.box.onchange = overwrite.box.onchange = () => void preview.refresh();
+  const fields = [field("File", picker), prefix !== "" && move.element, overwrite.element];
+  if (await preview.ask({ title: "Import keys", verb: "Import" }, fields)) go();
 }
 
 /** @param {Bytes} prefix */
@@ -188,12 +103,8 @@ export async function deletePrefix(prefix) {
     fields,
     async () => {
       const deleted = await deleteKnown(prefix, revision);
-      if (deleted) {
-        const before = String(BigInt(deleted.revision) - 1n);
-        return offerUndo(counted(deleted.keys, "key"), deleted.keys, (signal) =>
-          pages(prefix, before, signal),
-        );
-      }
+      if (deleted?.keys === 0) return toast("Another client has already deleted the keys.");
+      if (deleted) return offerUndo(counted(deleted.keys, "key"), restoreJob(prefix, deleted.revision));
       ({ keys, revision } = await countKeys(prefix));
       describe();
       throw new Error("Keys were added in the meantime. Confirm the new count.");

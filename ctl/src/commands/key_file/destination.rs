@@ -64,6 +64,10 @@ impl Destination {
         Ok(Self::Regular { part, path })
     }
 
+    pub fn replaces_file(&self) -> bool {
+        matches!(self, Self::Regular { path, .. } if path.metadata().is_ok_and(|it| it.len() > 0))
+    }
+
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let (file, path) = match self {
             Self::Stdout => return write_out(bytes),

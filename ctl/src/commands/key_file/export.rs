@@ -5,19 +5,18 @@ use std::io::IsTerminal as _;
 
 use bytes::Bytes;
 use instar_config::logging::printable;
+use instar_plan::file;
+use instar_plan::read::{At, Pager, Source, prefix_span};
 use serde_json::json;
 
 use super::destination::Destination;
-use super::format;
-use super::report::is_json;
-use super::retry::retried;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::command_line::bytes::to_bytes;
+use crate::commands::support::bulk::is_json;
 use crate::commands::support::interrupts::Interrupts;
-use crate::commands::support::past_events::prefix_span;
 use crate::commands::support::progress::{connect_for_long_request, with_progress};
-use crate::commands::support::reads::{Pager, span_after};
+use crate::commands::support::remote::Remote;
 use crate::failure::{self, Cause, Failure};
 use crate::output::{counted, line};
 
@@ -66,9 +65,14 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     // Other destinations need no cleaning up, and a handler could not end a write that blocks.
     let copied = if has_part { unless_interrupted(copying).await } else { copying.await };
     let revision = copied.map_err(|failure| explain(failure, revision != 0))?;
+    let Counts { exported, leased, .. } = counts.get();
+    if exported == 0 && destination.replaces_file() {
+        let message =
+            format!("no key begins with {}, so {name} is not replaced", printable(&prefix));
+        return Err(Failure::error(message).with_hint("check the prefix, or delete the file first"));
+    }
     destination.finish()?;
 
-    let Counts { exported, leased, .. } = counts.get();
     let summary = if is_json {
         json!({ "revision": revision, "keys": exported, "leased": leased }).to_string()
     } else {
@@ -113,21 +117,19 @@ async fn unless_interrupted(
 async fn copy(
     client: &Client,
     prefix: &Bytes,
-    mut revision: i64,
+    revision: i64,
     destination: &mut Destination,
     counts: &Cell<Counts>,
 ) -> Result<i64, Failure> {
-    let mut lines = format::begin_line(prefix);
-    let mut pager = Pager::default();
-    let mut rest = Some(prefix_span(prefix));
-    while let Some(span) = rest {
-        let page = retried(async || pager.read(client, &span, revision).await).await?;
-        if revision == 0 {
-            revision = page.header.map_or(0, |header| header.revision);
-        }
+    let mut lines = file::begin_line(prefix);
+    let remote = Remote::new(client);
+    let mut pager = Pager::new(&remote, prefix_span(prefix), At::Revision(revision));
+    while let page = pager.page().await?
+        && !page.is_empty()
+    {
         let mut counted = counts.get();
-        for pair in &page.kvs {
-            lines += &format::key_line(pair);
+        for pair in &page {
+            lines += &file::key_line(pair);
             if lines.len() >= WRITE_BYTES {
                 destination.write(lines.as_bytes())?;
                 lines.clear();
@@ -135,12 +137,10 @@ async fn copy(
             counted.exported += 1;
             counted.leased += u64::from(pair.lease != 0);
         }
-        counted.remaining = page.count.unsigned_abs().saturating_sub(page.kvs.len() as u64);
-        counts.set(counted);
-        rest = span_after(span, &page.kvs, page.more);
+        counts.set(Counts { remaining: pager.remaining, ..counted });
     }
-    destination.write((lines + format::END_LINE).as_bytes())?;
-    Ok(revision)
+    destination.write((lines + file::END_LINE).as_bytes())?;
+    Ok(pager.revision())
 }
 
 fn explain(failure: Failure, has_revision: bool) -> Failure {

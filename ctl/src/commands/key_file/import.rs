@@ -1,234 +1,182 @@
-//! `import`: reads the whole file (`input`), compares it with the cluster, and only then writes.
-//!
-//! Invariants:
-//! - Without `--overwrite`, each put is guarded by the absence of its key.
-//! - A key that already has the file's value is not written, so running the command again resumes an import.
-//! - No put calls a module.
+//! `import`: reads the whole file, compares it with the cluster, and only then writes.
 
-use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::input::{self, Entry, Renaming};
-use super::report::{Action, Report};
-use super::requests::{self, Found, Guard, in_batches};
+use bytes::Bytes;
+use instar_plan::file::KeyFile;
+use instar_plan::read::prefix_span;
+use instar_plan::{Action, Error, Existing, Import, Plan, Planner, Renaming, Storage, Words};
+use serde_json::json;
+
+use super::input;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::command_line::bytes::to_bytes;
 use crate::commands::kv::get::exclusive;
-use crate::commands::support::interrupts::Interrupts;
-use crate::commands::support::progress::with_progress;
-use crate::commands::support::spool::{Batches, Spool};
-use crate::failure::{self, Cause, Failure};
-use crate::output::{Output, counted};
+use crate::commands::support::bulk::{self, LISTED_KEYS, NOTHING_WRITTEN, Writing};
+use crate::commands::support::confirm::confirm;
+use crate::commands::support::remote::Remote;
+use crate::failure::Failure;
+use crate::output::{counted, line};
 use crate::settings::Settings;
 
-/// What to do about a key that exists with another value.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Existing {
-    Fail,
-    Keep,
-    Overwrite,
-}
-
-struct Import {
-    client: Client,
-    output: Output,
-    report: Report,
-    existing: Existing,
-    drops_leases: bool,
+#[derive(Clone, Copy)]
+struct Report {
+    is_json: bool,
     is_dry_run: bool,
-}
-
-/// The entries to write.
-struct Plan {
-    entries: Spool<Entry>,
-    count: u64,
-    largest: Option<Entry>,
+    prunes: bool,
 }
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
-    let [name] = &invocation.arguments[..] else {
+    let [name] = &invocation.arguments.clone()[..] else {
         return Err(Failure::arguments("import needs one file, or - for standard input")
             .with_hint("to change the prefix, pass --dest-prefix"));
     };
-    let name = input::file_name(name)?;
-    let (existing, renaming) = (existing(&invocation)?, renaming(&invocation)?);
+    let (import, division) = (rules(&invocation)?, bulk::division(&invocation)?);
     // A password on stdin precedes the file.
     let settings = Settings::read(&mut invocation)?;
-    let is_dry_run = invocation.flag("dry-run");
-    let report = Report::new(&settings.output, is_dry_run)?;
+    let output = &settings.output;
+    let (is_dry_run, prunes) = (invocation.flag("dry-run"), invocation.flag("prune"));
+    let report = Report { is_json: bulk::is_json(output)?, is_dry_run, prunes };
     // A pipe may take long, so the connection and its timeout start afterwards.
-    let (entries, count) = input::read(&name, renaming)?;
+    let file = input::read(name)?;
+    let (from, to) = prefixes(&invocation, &file)?;
+    let mut source = Renaming::new(file, from, to.clone())?;
     let client = Client::connect(&settings, Some(invocation.duration("command-timeout"))).await?;
-    let has_limit = invocation.is_given("command-timeout");
-    let import = Import {
-        client: if has_limit { client } else { client.without_deadline() },
-        output: settings.output,
-        report,
-        existing,
-        drops_leases: invocation.flag("drop-leases"),
-        is_dry_run,
-    };
-    import.run(entries, count).await
-}
-
-fn existing(invocation: &Invocation) -> Result<Existing, Failure> {
-    let (overwrites, keeps) = (invocation.flag("overwrite"), invocation.flag("keep-existing"));
-    exclusive(overwrites && keeps, "--overwrite", "--keep-existing")?;
-    Ok(match (overwrites, keeps) {
-        (true, _) => Existing::Overwrite,
-        (_, true) => Existing::Keep,
-        _ => Existing::Fail,
-    })
-}
-
-fn renaming(invocation: &Invocation) -> Result<Option<Renaming>, Failure> {
-    let given = |flag| invocation.is_given(flag).then(|| to_bytes(&invocation.text(flag)));
-    match (given("prefix"), given("dest-prefix")) {
-        (from, Some(to)) => Ok(Some(Renaming { from, to })),
-        (None, None) => Ok(None),
-        (Some(_), None) => Err(Failure::arguments("--prefix needs --dest-prefix")
-            .with_hint("--prefix names the prefix in the file, and --dest-prefix the new one")),
+    let client =
+        if invocation.is_given("command-timeout") { client } else { client.without_deadline() };
+    let (remote, keys) = (&Remote::new(&client), AtomicU64::new(0));
+    let count = || _ = keys.fetch_add(1, Ordering::Relaxed);
+    let planner = Planner::new(remote, Storage::Disk, &count);
+    let planning =
+        async { Ok(make_plan(import, planner, &mut source, prunes.then_some(&to)).await) };
+    let planned = bulk::with_count(output, &keys, planning).await?;
+    let mut plan = planned.map_err(|error| explain(error, &source, None))?;
+    report.list(&mut plan)?;
+    if let kept @ 1.. = plan.count(Action::Keep)
+        && !invocation.flag("keep-existing")
+    {
+        let message = format!(
+            "the cluster has another value for {}: {NOTHING_WRITTEN}",
+            counted(kept, "key")
+        );
+        let hint =
+            "pass --overwrite to use the file's values, or --keep-existing to keep the cluster's";
+        return Err(Failure::error(message).with_hint(hint));
     }
-}
-
-impl Import {
-    async fn run(&self, entries: Batches<Entry>, count: u64) -> Result<(), Failure> {
-        let planned = self.plan(entries, count).await;
-        let plan = planned.map_err(|failure| explain(failure, "nothing was written"))?;
-        if !self.is_dry_run {
-            self.check_existing("nothing was written")?;
-            let count = plan.count;
-            let mut interrupts = Interrupts::install()?;
-            let written = tokio::select! {
-                written = self.write(plan) => written,
-                () = interrupts.next() => Err(Failure::new(failure::INTERRUPTED, "interrupted")),
-            };
-            written.map_err(|failure| {
-                let done = match self.report.written() {
-                    0 => "no write was confirmed".to_owned(),
-                    written => {
-                        format!("at least {written} of {} are written", counted(count, "key"))
-                    }
-                };
-                explain(failure, &format!("{done}; run the command again to continue"))
-            })?;
+    let checking = async { Ok(instar_plan::check(remote, &mut plan, division).await) };
+    let checked = bulk::with_count(output, &keys, checking).await?;
+    let checked = checked.map_err(|error| explain(error, &source, Some(&plan)))?;
+    drop(source);
+    let asks = prunes && !invocation.flag("yes") && plan.size.keys > 0;
+    let writing = Writing { remote, output, checked, invocation };
+    writing.announce()?;
+    if !is_dry_run {
+        if asks {
+            report.summary(&plan, true)?;
+            confirm("Write these changes?", NOTHING_WRITTEN).await?;
         }
-        self.report.summary()?;
-        self.check_existing(if self.is_dry_run {
-            "the import would write nothing"
-        } else {
-            "another client wrote during the import; all other keys are imported"
-        })
+        writing.apply(&mut plan).await?;
     }
+    report.summary(&plan, is_dry_run)
+}
 
-    fn guard(&self) -> Guard {
-        if self.existing == Existing::Overwrite { Guard::None } else { Guard::KeysAreMissing }
+fn rules(invocation: &Invocation) -> Result<Import, Failure> {
+    let [overwrites, keeps, prunes] =
+        ["overwrite", "keep-existing", "prune"].map(|flag| invocation.flag(flag));
+    exclusive(overwrites && keeps, "--overwrite", "--keep-existing")?;
+    exclusive(prunes && keeps, "--prune", "--keep-existing")?;
+    if invocation.is_given("prefix") && !invocation.is_given("dest-prefix") && !prunes {
+        return Err(Failure::arguments("--prefix needs --dest-prefix or --prune")
+            .with_hint("--prefix names the prefix in the file, and --dest-prefix the new one"));
     }
+    let existing = if overwrites || prunes { Existing::Overwrite } else { Existing::Keep };
+    Ok(Import { existing, drops_leases: invocation.flag("drop-leases") })
+}
 
-    fn check_existing(&self, consequence: &str) -> Result<(), Failure> {
-        let kept = self.report.count(Action::KeepExisting);
-        if kept == 0 || self.existing == Existing::Keep {
+/// The prefix in the file, and the one in the cluster.
+fn prefixes(invocation: &Invocation, file: &KeyFile) -> Result<(Bytes, Bytes), Failure> {
+    let given = |flag| invocation.is_given(flag).then(|| to_bytes(&invocation.text(flag)));
+    let to = given("dest-prefix");
+    if to.is_none() && !invocation.flag("prune") {
+        return Ok(Default::default());
+    }
+    let from = given("prefix").or_else(|| file.prefix().cloned()).ok_or_else(|| {
+        Failure::arguments("the file does not name the one prefix of its keys")
+            .with_hint("name that prefix in --prefix")
+    })?;
+    Ok((from.clone(), to.unwrap_or(from)))
+}
+
+async fn make_plan(
+    import: Import,
+    mut planner: Planner<'_, Remote<'_>>,
+    source: &mut Renaming<KeyFile>,
+    pruned: Option<&Bytes>,
+) -> Result<Plan, Error> {
+    let Some(prefix) = pruned else {
+        import.plan(&mut planner, source).await?;
+        return planner.finish(&[]).await;
+    };
+    planner.leave_derived_keys(Storage::Disk).await?;
+    import.plan_with_prune(&mut planner, source, prefix).await?;
+    planner.finish(&[prefix_span(prefix)]).await
+}
+
+/// Names the line of the key that an error is about.
+fn explain(error: Error, source: &Renaming<KeyFile>, plan: Option<&Plan>) -> Failure {
+    let place = source.place_of(&error);
+    let failure = bulk::explain(error, plan, NOTHING_WRITTEN);
+    match place {
+        Some(place) => failure.map(|why| format!("{place}: {why}")),
+        None => failure,
+    }
+}
+
+impl Report {
+    /// With `-w json`, there is only the summary.
+    fn list(self, plan: &mut Plan) -> Result<(), Failure> {
+        if self.is_json {
             return Ok(());
         }
-        let message =
-            format!("the cluster has another value for {}: {consequence}", counted(kept, "key"));
-        Err(Failure::error(message).with_hint(
-            "pass --overwrite to use the file's values, or --keep-existing to keep the cluster's",
-        ))
-    }
-
-    fn action(&self, entry: &Entry, found: Found) -> Action {
-        match found {
-            _ if entry.is_leased && !self.drops_leases => Action::SkipLeased,
-            Found::Nothing => Action::Create,
-            Found::SameValue => Action::Unchanged,
-            Found::OtherValue if self.existing == Existing::Overwrite => Action::Overwrite,
-            Found::OtherValue => Action::KeepExisting,
-        }
-    }
-
-    async fn plan(&self, entries: Batches<Entry>, count: u64) -> Result<Plan, Failure> {
-        let mounts = requests::possible_mounts(&self.client).await?;
-        let look_up = async |entries: &[Entry]| {
-            let found = match requests::look_up(&self.client, entries).await {
-                // A user who may only write needs no comparison to overwrite.
-                Err(it) if it.cause == Cause::PermissionDenied && self.guard() == Guard::None => {
-                    vec![Found::OtherValue; entries.len()]
-                }
-                found => found?,
-            };
-            let written = entries.iter().zip(&found).filter(|(entry, found)| {
-                matches!(self.action(entry, **found), Action::Create | Action::Overwrite)
-            });
-            requests::check_mounts(&self.client, written.map(|(entry, _)| entry), &mounts).await?;
-            Ok(found)
+        let limit = |action| match action {
+            _ if self.is_dry_run => u64::MAX,
+            Action::Create | Action::Update if !self.prunes => 0,
+            _ => LISTED_KEYS,
         };
-        let mut plan = Plan { entries: Spool::new()?, count: 0, largest: None };
-        let checked = Cell::new(0);
-        let planning = in_batches(entries, look_up, |entry, found| {
-            checked.update(|checked| checked + 1);
-            let action = self.action(entry, found);
-            let is_write = matches!(action, Action::Create | Action::Overwrite);
-            if is_write {
-                plan.add(
-                    Entry { replaces: action == Action::Overwrite, ..entry.clone() },
-                    self.guard(),
-                )?;
-            }
-            // A write counts once it is done.
-            if is_write && !self.is_dry_run { Ok(()) } else { self.report.add(entry, action) }
-        });
-        let status = async || Ok(format!("checked {} of {}", checked.get(), counted(count, "key")));
-        with_progress(&self.output, planning, status).await?;
-        if let Some(largest) = &plan.largest {
-            requests::check_size(&self.client, largest, self.guard()).await?;
+        plan.list(limit, |item| line(Words::IMPORT.line(item)))?;
+        if self.prunes && !self.is_dry_run {
+            bulk::list_rest(plan, Words::IMPORT)?;
         }
-        Ok(plan)
-    }
-
-    async fn write(&self, plan: Plan) -> Result<(), Failure> {
-        let write =
-            async |entries: &[Entry]| requests::write(&self.client, entries, self.guard()).await;
-        let writing = in_batches(plan.entries.finish()?, write, |entry, found| {
-            let action = match found {
-                Found::OtherValue => Action::KeepExisting,
-                _ if entry.replaces => Action::Overwrite,
-                _ => Action::Create,
-            };
-            self.report.add(entry, action)
-        });
-        let status = async || {
-            Ok(format!("wrote {} of {}", self.report.written(), counted(plan.count, "key")))
-        };
-        with_progress(&self.output, writing, status).await
-    }
-}
-
-impl Plan {
-    fn add(&mut self, entry: Entry, guard: Guard) -> Result<(), Failure> {
-        self.entries.push(&entry)?;
-        self.count += 1;
-        let size = |entry| requests::request_bytes(entry, guard);
-        if self.largest.as_ref().is_none_or(|largest| size(&entry) > size(largest)) {
-            self.largest = Some(entry);
+        if plan.count(Action::SkipLeased) > 0 {
+            line(
+                "Keys that had a lease are skipped. With --drop-leases they are imported, and never expire.",
+            )?;
         }
         Ok(())
     }
-}
 
-/// Adds what to do, and the state that the import leaves, to the hint.
-fn explain(failure: Failure, state: &str) -> Failure {
-    let advice = match failure.cause {
-        Cause::TooLarge => {
-            "remove this key from the file, or raise --max-request-bytes on the servers (1.5 MiB \
-             by default) and for this command (2 MiB)"
+    fn summary(self, plan: &Plan, is_planned: bool) -> Result<(), Failure> {
+        use Action::{Create, Delete, Keep, Leave, SkipLeased, Unchanged, Update};
+        let [created, overwritten, deleted, unchanged, kept, leased, left] =
+            [Create, Update, Delete, Unchanged, Keep, SkipLeased, Leave]
+                .map(|action| plan.count(action));
+        if self.is_json {
+            let mut summary = json!({
+                "dry_run": is_planned, "created": created, "overwritten": overwritten,
+                "unchanged": unchanged, "kept": kept, "skipped_leased": leased,
+            });
+            if self.prunes {
+                (summary["deleted"], summary["left_to_modules"]) = (deleted.into(), left.into());
+            }
+            return line(summary.to_string());
         }
-        Cause::PermissionDenied => {
-            "the user must be allowed to write this key, and without --overwrite also to read it"
-        }
-        Cause::UnderMount => "remove this key from the file, or pass another --dest-prefix",
-        _ => &failure.hint,
-    };
-    let hint = if advice.is_empty() { state.to_owned() } else { format!("{advice}; {state}") };
-    failure.with_hint(hint)
+        let verb = if is_planned { "Would import" } else { "Imported" };
+        let pruned = if self.prunes { format!(", {deleted} deleted") } else { String::new() };
+        line(format!(
+            "{verb} {}: {created} created, {overwritten} overwritten{pruned}; {unchanged} unchanged, {kept} \
+             kept, {leased} skipped.",
+            counted(created + overwritten, "key")
+        ))
+    }
 }

@@ -1,11 +1,7 @@
-//! `export` and `import`, which copy a prefix through a file. They use only etcd's API, apart from
-//! asking Instar for its mounts.
+//! `export`, `import` and `diff`, which save, load and compare the keys under a prefix.
 
 mod destination;
+pub mod diff;
 pub mod export;
-mod format;
 pub mod import;
 mod input;
-mod report;
-mod requests;
-mod retry;

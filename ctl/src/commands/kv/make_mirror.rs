@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use instar_config::ClientTls;
 use instar_net::discovery::Tls;
+use instar_plan::read::{At, Pager, Source};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::mvccpb::event::EventType;
@@ -12,14 +13,13 @@ use proto::mvccpb::event::EventType;
 use super::get::{exclusive, range};
 use crate::client::Client;
 use crate::command_line::Invocation;
+use crate::commands::support::remote::Remote;
 use crate::commands::support::watch_stream::WatchStream;
 use crate::commands::{connect_without_deadline, rpc};
 use crate::failure::Failure;
 use crate::output::line;
 use crate::settings::{Settings, password_of};
 
-/// The number of keys per range request.
-const BATCH_KEYS: i64 = 1000;
 /// The interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -57,7 +57,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     }
 }
 
-fn destination_settings(
+pub fn destination_settings(
     invocation: &mut Invocation,
     destination: &str,
 ) -> Result<Settings, Failure> {
@@ -98,31 +98,23 @@ impl Mirror {
 
     /// Copies the existing keys, and returns the revision at which they were read.
     async fn copy_base(&self, source: &Client) -> Result<i64, Failure> {
-        let (mut key, range_end) = range(&self.prefix, Bytes::new(), true, false);
-        let mut revision = 0;
-        loop {
-            let request = pb::RangeRequest {
-                key,
-                range_end: range_end.clone(),
-                limit: BATCH_KEYS,
-                revision,
-                ..Default::default()
-            };
-            let response = rpc!(source, Read, kv.range(request))?;
-            if revision == 0 {
-                revision = response.header.map_or(0, |header| header.revision);
-            }
-            for pair in &response.kvs {
-                let (key, value) = (self.renamed(&pair.key), pair.value.clone());
-                let request = pb::PutRequest { key, value, ..Default::default() };
+        let remote = Remote::patient(source);
+        let mut pager =
+            Pager::new(&remote, range(&self.prefix, Bytes::new(), true, false), At::Revision(0));
+        while let page = pager.page().await?
+            && !page.is_empty()
+        {
+            for pair in page {
+                let request = pb::PutRequest {
+                    key: self.renamed(&pair.key),
+                    value: pair.value,
+                    ..Default::default()
+                };
                 rpc!(self.target, Idempotent, kv.put(request))?;
                 self.total.set(self.total.get() + 1);
             }
-            match response.kvs.last() {
-                Some(last) if response.more => key = [&last.key[..], b"\0"].concat().into(),
-                _ => return Ok(revision),
-            }
         }
+        Ok(pager.revision())
     }
 
     /// Copies changes with one transaction per revision, or several for a large revision.

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use instar_plan::read::{At, Pager, Pairs, prefix_span};
 use proto::etcdserverpb as pb;
 use proto::mvccpb::Event;
 
@@ -12,6 +13,7 @@ use super::replay::COMPACTED_PAST;
 use super::retry::{self, retried};
 use crate::client::Client;
 use crate::commands::rpc;
+use crate::commands::support::remote::Remote;
 use crate::commands::support::revisions;
 use crate::commands::support::watch_stream::{WatchStream, key_request};
 use crate::failure::{Cause, Failure};
@@ -188,22 +190,17 @@ async fn compare_keys(
     new_cluster: &Client,
     revision: i64,
 ) -> Result<(), Failure> {
-    let zero = Bytes::from_static(b"\0");
-    let mut key = zero.clone();
-    loop {
-        let range_end = zero.clone();
-        let request =
-            pb::RangeRequest { key, range_end, limit: BATCH_KEYS, revision, ..Default::default() };
-        let old = rpc!(old_cluster, Read, kv.range(request.clone()))?;
-        let new = rpc!(new_cluster, Read, kv.range(request))?;
-        if old.kvs != new.kvs {
+    let remotes = [old_cluster, new_cluster].map(Remote::patient);
+    let [old, new] = remotes
+        .each_ref()
+        .map(|it| Pager::new(it, prefix_span(&Bytes::new()), At::Revision(revision)));
+    let mut pairs = Pairs::new(old, new);
+    while let Some((_, [old, new])) = pairs.next().await? {
+        if old != new {
             return Err(diverged(format!("the keys differ at revision {revision}")));
         }
-        match old.kvs.last() {
-            Some(last) if old.more => key = [&last.key[..], b"\0"].concat().into(),
-            _ => return Ok(()),
-        }
     }
+    Ok(())
 }
 
 /// Returns the new cluster's revision, which must not be ahead of the old one's.

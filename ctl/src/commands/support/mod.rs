@@ -1,5 +1,6 @@
 //! Helpers shared by several groups of commands.
 
+pub mod bulk;
 pub mod child_process;
 pub mod confirm;
 mod host_zone;
@@ -10,11 +11,10 @@ pub mod past_events;
 pub mod process_tree;
 pub mod progress;
 pub mod project;
-pub mod reads;
+pub mod remote;
 pub mod revision_times;
 pub mod revisions;
 pub mod size;
-pub mod spool;
 pub mod text_table;
 pub mod watch_stream;
 pub mod words;

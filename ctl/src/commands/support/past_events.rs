@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
+use instar_plan::read::Span;
 use proto::etcdserverpb as pb;
 use proto::mvccpb::event::EventType;
 
@@ -18,14 +19,6 @@ use crate::failure::Failure;
 /// The silence after which progress is requested. etcd before 3.5.13 may respond to that before it
 /// has sent all events, which it starts to do within 100 ms.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The start and the end of a range of keys, as in a request.
-pub type Span = (Bytes, Bytes);
-
-pub fn prefix_span(prefix: &Bytes) -> Span {
-    let start = if prefix.is_empty() { Bytes::from_static(&[0]) } else { prefix.clone() };
-    (start, proto::prefix_end(prefix))
-}
 
 /// Reads the first key of a span at a revision, or the latest for 0. Returns the latest revision.
 pub async fn check_revision(client: &Client, span: &Span, revision: i64) -> Result<i64, Failure> {

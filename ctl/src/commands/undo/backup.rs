@@ -9,13 +9,13 @@ use std::path::Path;
 
 use guest_kv::tables::KEY;
 use instar_etcd::backup::{BoxError, Revision};
+use instar_plan::Error;
+use instar_plan::read::{PAGE_BYTES, Source, Span, after};
 use instar_storage::{AppliedState, State, TableId, TableKind, TableSpec, Tables, unsynced_files};
 use prost::Message;
 use proto::mvccpb::KeyValue;
 
 use crate::commands::snapshot::file;
-use crate::commands::support::past_events::Span;
-use crate::commands::support::spool::no_room;
 use crate::failure::Failure;
 
 const TABLE: TableId = 1;
@@ -23,7 +23,7 @@ const TABLE: TableId = 1;
 const CACHE_BYTES: usize = 32 << 20;
 const COMMIT_BYTES: usize = 4 << 20;
 
-pub struct BackupKeys(State);
+pub struct BackupKeys(Box<State>);
 
 /// Validates a backup as a restore does, and reads its keys that are in one of the spans.
 pub fn read(file: File, spans: &[Span]) -> Result<BackupKeys, Failure> {
@@ -31,7 +31,7 @@ pub fn read(file: File, spans: &[Span]) -> Result<BackupKeys, Failure> {
     let mut state = open(tempfile::tempdir().map_err(no_room)?.path()).map_err(no_room)?;
     copy(file, spans, &mut state)
         .map_err(|error| Failure::error(format!("cannot read the backup: {error}")))?;
-    Ok(BackupKeys(state))
+    Ok(BackupKeys(Box::new(state)))
 }
 
 fn open(directory: &Path) -> Result<State, instar_storage::StorageError> {
@@ -71,22 +71,38 @@ fn copy(backup: File, spans: &[Span], state: &mut State) -> Result<(), BoxError>
     Ok(())
 }
 
+fn no_room(error: impl Into<BoxError>) -> Error {
+    Error::Spool(std::io::Error::other(error))
+}
+
 impl BackupKeys {
-    /// The first keys of a span, and whether it may have more.
-    pub fn page(
-        &self,
-        (start, end): &Span,
-        bytes_max: usize,
-    ) -> Result<(Vec<KeyValue>, bool), Failure> {
+    pub fn keys_in(&self, span: &Span) -> impl Source {
+        Cursor { state: &self.0, rest: span.clone() }
+    }
+}
+
+struct Cursor<'a> {
+    state: &'a State,
+    rest: Span,
+}
+
+impl Source for Cursor<'_> {
+    async fn page(&mut self) -> Result<Vec<KeyValue>, Error> {
+        let (start, end) = &mut self.rest;
         let end: &[u8] = if end[..] == [0] { &[] } else { end };
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        let scanned = self.0.view().scan(TABLE, start, end, false, &mut |_, value| {
-            page.push(KeyValue::decode(value));
-            bytes += value.len() + size_of::<KeyValue>();
-            if bytes < bytes_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
-        scanned.map_err(no_room)?;
-        Ok((page.into_iter().collect::<Result<_, _>>().map_err(no_room)?, bytes >= bytes_max))
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        if end.is_empty() || &start[..] < end {
+            let scanned = self.state.view().scan(TABLE, start, end, false, &mut |_, value| {
+                page.push(KeyValue::decode(value));
+                bytes += value.len() + size_of::<KeyValue>();
+                if bytes < PAGE_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            });
+            scanned.map_err(no_room)?;
+        }
+        let page = page.into_iter().collect::<Result<Vec<_>, _>>().map_err(no_room)?;
+        if let Some(last) = page.last() {
+            *start = after(&last.key);
+        }
+        Ok(page)
     }
 }

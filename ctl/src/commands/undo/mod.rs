@@ -1,47 +1,38 @@
-//! `undo`: reverts a revision (`revision`, `archived`), or makes keys what they were at a revision, at
-//! a time or in a backup (`prefix`, `backup`).
+//! `undo`: plans to revert a revision (`revision`, `archived`), or to make keys what they were at a revision, at
+//! a time or in a backup (`backup`).
 //!
-//! It first computes the whole plan into a temporary file (`plan`), and then writes it through
-//! etcd's API (`write`). A compaction during the writes therefore does no harm.
-//!
-//! Invariants:
-//! - Each write is guarded by the `mod_revision` that the plan saw.
-//! - A key that already is as wanted is left out, so a second run continues the first.
-//! - A key that a module derives from the others is left to that module (`derived`).
-//! - Memory depends only on the number of such keys.
+//! If it would have to skip a key, it writes nothing, unless the user has allowed that.
 
 mod archived;
 mod backup;
-mod change;
-mod derived;
-mod plan;
-mod prefix;
 mod report;
 mod revision;
-mod write;
 
 use std::fs::File;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use instar_archive::Target;
+use instar_plan::read::{At, Pager, Span, prefix_span};
+use instar_plan::{Action, Plan, Planner, Restore, Storage};
 
-use self::plan::{Plan, Wanted};
-use self::prefix::Source;
 use self::report::Report;
 use super::archive::job::Replayer;
 use super::archive::live;
 use super::no_arguments;
 use super::snapshot::file;
+use super::support::bulk::{self, NOTHING_WRITTEN, Writing};
 use super::support::confirm::confirm;
 use super::support::moment;
-use super::support::past_events::{Span, check_revision, prefix_span};
+use super::support::past_events::check_revision;
 use super::support::progress::connect_for_long_request;
+use super::support::remote::Remote;
 use super::support::revision_times::RevisionTimes;
-use crate::command_line::Invocation;
 use crate::command_line::bytes::to_bytes;
+use crate::command_line::{Invocation, Value};
 use crate::failure::{Cause, Failure};
 use crate::go;
-use crate::output::Format;
+use crate::output::counted;
 
 /// The flags that say what to undo.
 const MODES: [&str; 4] = ["rev", "to-rev", "to-time", "from-backup"];
@@ -53,77 +44,122 @@ enum Mode {
 }
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
-    let mode = mode(&invocation)?;
+    let (mode, division) = (mode(&invocation)?, bulk::division(&invocation)?);
     let given = |flag| Vec::from_iter(invocation.list(flag).iter().map(|it| to_bytes(it)));
     let spans = spans(given("prefix"), given("only-key"));
     let (client, output) = connect_for_long_request(&mut invocation).await?;
-    if let format @ (Format::Fields | Format::Protobuf | Format::Table) = output.format {
-        return Err(format.unsupported());
-    }
+    let (remote, keys) = (&Remote::new(&client), AtomicU64::new(0));
     let is_dry_run = invocation.flag("dry-run");
-    let mut report = Report::new(output.format == Format::Json, is_dry_run);
-    let batch_keys = usize::try_from(invocation.unsigned("max-txn-ops")).unwrap_or(usize::MAX);
-    let wanted = Wanted {
-        only_missing: invocation.flag("only-missing"),
-        drop_lost_leases: invocation.flag("drop-lost-leases"),
-    };
-    let mut plan = Plan::new(&client, &mut report, batch_keys, wanted).await?;
-    make_plan(&invocation, &mode, &spans, &mut plan).await.map_err(explain)?;
-    let (changes, transactions) = plan.finish(&spans).await?;
-    report.planned(transactions)?;
-    if is_dry_run {
+    let report = Report { is_json: bulk::is_json(&output)?, lists_all: is_dry_run };
+    let count = || _ = keys.fetch_add(1, Ordering::Relaxed);
+    let planning =
+        make_plan(&mut invocation, &mode, &spans, Planner::new(remote, Storage::Disk, &count));
+    let mut plan = bulk::with_count(&output, &keys, planning).await.map_err(explain)?;
+    report.list(&mut plan)?;
+    if plan.conflicts() > 0 && !invocation.flag("skip-conflicts") {
+        return Err(conflicts(&plan));
+    }
+    let checking = async { Ok(instar_plan::check(remote, &mut plan, division).await) };
+    let checked = bulk::with_count(&output, &keys, checking).await?;
+    let checked = checked.map_err(|error| bulk::explain(error, Some(&plan), NOTHING_WRITTEN))?;
+    report.planned(&plan, checked.transactions)?;
+    let asks = !invocation.flag("yes");
+    let writing = Writing { remote, output: &output, checked, invocation };
+    writing.announce()?;
+    if is_dry_run || plan.size.keys == 0 {
         return Ok(());
     }
-    if transactions > 0 {
-        if !invocation.flag("yes") {
-            confirm("Write these changes?", "nothing was written").await?;
-        }
-        report.start_writing();
-        let written = write::all(&client, changes, batch_keys, &mut report).await;
-        report.written(written)?;
+    if asks {
+        confirm("Write these changes?", NOTHING_WRITTEN).await?;
     }
-    report.check_progress(matches!(mode, Mode::Revert(_)))
+    writing.apply(&mut plan).await?;
+    report.written(&plan)
 }
 
+fn conflicts(plan: &Plan) -> Failure {
+    let alternative = if plan.count(Action::SkipLeaseGone) > 0 {
+        "--drop-lost-leases restores keys without their lease, so that they never expire"
+    } else {
+        "--to-rev with --only-key or --prefix reverts later changes too"
+    };
+    Failure::error(format!(
+        "{} would have to be skipped, so {NOTHING_WRITTEN}",
+        counted(plan.conflicts(), "key")
+    ))
+    .with_hint(format!("--skip-conflicts undoes only the other keys; {alternative}"))
+}
+
+/// It replaces a time in `invocation` with its revision.
 async fn make_plan(
-    invocation: &Invocation,
+    invocation: &mut Invocation,
     mode: &Mode,
     spans: &[Span],
-    plan: &mut Plan<'_>,
-) -> Result<(), Failure> {
+    mut planner: Planner<'_, Remote<'_>>,
+) -> Result<Plan, Failure> {
+    let (remote, client) = (planner.cluster, planner.cluster.client);
+    let rules = Restore {
+        only_missing: invocation.flag("only-missing"),
+        drops_lost_leases: invocation.flag("drop-lost-leases"),
+    };
+    planner.leave_derived_keys(Storage::Disk).await?;
     let mut archive = None;
     if invocation.is_given("from-archive") {
         let mut replayer = Replayer::new(invocation, &invocation.text("from-archive"))?;
         if replayer.cluster.is_empty() {
-            replayer.live_chain = live::chain(plan.client).await?;
+            replayer.live_chain = live::chain(client).await?;
         }
         archive = Some(replayer);
     }
-    let source = match (mode, &archive) {
-        (Mode::Revert(revision), None) => return revision::plan(plan, spans, *revision).await,
+    let mut backup = None;
+    match (mode, &archive) {
+        (Mode::Revert(revision), None) => {
+            revision::plan(&mut planner, spans, *revision, rules).await?
+        }
         (Mode::Revert(revision), Some(archive)) => {
-            return archived::plan(plan, spans, archive, revision.unsigned_abs()).await;
+            archived::plan(&mut planner, spans, archive, revision.unsigned_abs(), rules).await?;
         }
-        (Mode::ReturnTo(target), Some(archive)) => archived::read(archive, *target, spans).await?,
-        (Mode::ReturnTo(Target::TimeMs(time_ms)), None) => {
-            let latest = check_revision(plan.client, &spans[0], 0).await?;
-            let times = RevisionTimes::required(plan.client, "to-time").await?;
-            let revision = times.revision_at(*time_ms, latest)?;
-            err_line!("At that time the cluster was at revision {revision}.");
-            Source::Revision(revision)
+        (Mode::ReturnTo(target), Some(archive)) => {
+            let (keys, revision) = archived::read(archive, *target, spans).await?;
+            resolve(invocation, revision.cast_signed());
+            backup = Some(keys);
         }
-        (Mode::ReturnTo(_), None) => Source::Revision(invocation.integer("to-rev")),
-        (Mode::Backup(path), _) => {
-            let failed = |error| Failure::error(go::path_error("open", path, &error));
-            let stored = File::open(path).map_err(failed)?;
-            let backup = file::decrypted(invocation, path, stored, &std::env::temp_dir())?;
-            if !invocation.flag("skip-hash-check") {
-                file::verify_checksum(&backup)?;
+        (Mode::ReturnTo(target), None) => {
+            if let Target::TimeMs(time_ms) = target {
+                let latest = check_revision(client, &spans[0], 0).await?;
+                let revision = RevisionTimes::required(client, "to-time")
+                    .await?
+                    .revision_at(*time_ms, latest)?;
+                err_line!("At that time the cluster was at revision {revision}.");
+                resolve(invocation, revision);
             }
-            Source::Backup(Box::new(backup::read(backup, spans)?))
+            for span in spans {
+                let past =
+                    Pager::new(remote, span.clone(), At::Revision(invocation.integer("to-rev")));
+                planner.restore_span(span, past, rules).await?;
+            }
         }
-    };
-    prefix::plan(plan, spans, &source).await
+        (Mode::Backup(path), _) => {
+            let stored = File::open(path)
+                .map_err(|error| Failure::error(go::path_error("open", path, &error)))?;
+            let file = file::decrypted(invocation, path, stored, &std::env::temp_dir())?;
+            if !invocation.flag("skip-hash-check") {
+                file::verify_checksum(&file)?;
+            }
+            backup = Some(backup::read(file, spans)?);
+        }
+    }
+    if let Some(backup) = &backup {
+        for span in spans {
+            planner.restore_span(span, backup.keys_in(span), rules).await?;
+        }
+    }
+    Ok(planner.finish(spans).await?)
+}
+
+/// A relative time means another revision when the command is run again.
+fn resolve(invocation: &mut Invocation, revision: i64) {
+    invocation.unset("to-time");
+    invocation.set("to-rev", Value::Integer(revision));
 }
 
 /// Checks the flags, and returns the one of `MODES` that is given.
@@ -148,7 +184,6 @@ fn mode(invocation: &Invocation) -> Result<Mode, Failure> {
             "give only one of --from-backup and --from-archive"
         }
         _ if invocation.list("only-key").iter().any(String::is_empty) => "--only-key is empty",
-        _ if invocation.unsigned("max-txn-ops") == 0 => "--max-txn-ops must be at least 1",
         "rev" => return Ok(Mode::Revert(invocation.integer(mode))),
         _ => {
             let backup = Mode::Backup(invocation.text("from-backup"));
@@ -193,7 +228,6 @@ fn explain(failure: Failure) -> Failure {
         Cause::PermissionDenied => {
             "use --prefix to limit the undo to keys that you may read and write"
         }
-        Cause::TooManyOperations => "set --max-txn-ops to the server's limit",
         _ => return failure,
     };
     failure.with_hint(hint)

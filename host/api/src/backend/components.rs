@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use instar_apply::{Evaluation, LiveQuery, Mount, Via, Wait, Waiters};
 use instar_node::scheduler::Slot;
 use instar_runtime::Telemetry;
@@ -71,6 +72,13 @@ pub trait ProcedureBackend: KvBackend {
         identity: Option<Identity>,
         slot: Slot,
     ) -> impl Future<Output = Result<PreviewReactionsResponse, RequestError>> + Send;
+
+    /// Executes requests on this member's state, and discards the result. Returns the modules that it could not ask.
+    fn try_writes(
+        &self,
+        requests: Vec<Bytes>,
+        slot: Slot,
+    ) -> impl Future<Output = Result<Vec<String>, RequestError>> + Send;
 
     /// The calls that wait and the live queries on this member, which all backends share.
     fn waiters(&self) -> &Waiters;

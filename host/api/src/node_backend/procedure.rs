@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use instar_apply::{Evaluation, Handle, LiveQuery, MachineDigest, ModuleQuery, Via, Wait};
 use instar_config::logging::shell_word;
 use instar_node::scheduler::Slot;
@@ -105,6 +106,21 @@ pub async fn preview(
         instar_apply::preview_reactions(&views.latest(), &machines, request, identity, time_ms)
     });
     found.await?.map_err(|error| shared.query_error(error))
+}
+
+/// Executes requests on this member's state without applying them.
+pub async fn try_writes(
+    shared: &Shared,
+    pool: &QueryPool,
+    slot: Slot,
+    requests: Vec<Bytes>,
+) -> Result<Vec<String>, RequestError> {
+    let (views, machines) = (shared.views.clone(), shared.machines.clone());
+    let time_ms = shared.node.raft.time_ms();
+    let tried = pool.run_charged(slot, move |_| {
+        instar_apply::try_writes(&views.latest(), &machines, requests, time_ms)
+    });
+    tried.await?.map_err(|error| shared.query_error(error))
 }
 
 /// Appends advice to the rejection for a module that is inactive or ran out of fuel. The advice is

@@ -38,8 +38,8 @@ use super::identity::{self, Caller};
 use super::services::checks::check_stream_metadata;
 use super::services::interruption::interrupted;
 use super::services::{
-    auth, browse, cluster, cluster_status, election, health, kv, lease, load, lock, machine,
-    maintenance, module, procedure, reflection, tenants, watch,
+    auth, browse, cluster, cluster_status, election, health, kv, last_delete, lease, load, lock,
+    machine, maintenance, module, plan, procedure, reflection, tenants, watch,
 };
 use crate::limits;
 
@@ -147,6 +147,8 @@ fn record<C: Backend>(
     if let Some(method) =
         Method::find(path).filter(|it| !matches!(it, Method::Watch | Method::LeaseKeepAlive))
     {
+        // It has the messages of a transaction, and is logged and counted as one.
+        let method = if method == Method::PlanApply { Method::Txn } else { method };
         let ended =
             Ended { method, path, error, sent_bytes: responder.sent_bytes(), started, took };
         accounting::record(service, caller, &ended);
@@ -218,7 +220,10 @@ async fn run<C: Backend>(
     let client = &|| identity::client_id(service, caller);
     let receive = async {
         account.time(Stage::Queue, pin!(backlog.wait_for_room())).await;
-        let max_bytes = service.max_message_bytes();
+        let max_bytes = match method {
+            Method::PlanCheck | Method::PlanApply => plan::max_message_bytes(service),
+            _ => service.max_message_bytes(),
+        };
         let large = LargeMessages { budget: &service.large_messages, backlog, client };
         let message = pin!(call::receive(&mut body, max_bytes, large, encoding));
         account.time(Stage::Receive, message).await
@@ -414,6 +419,10 @@ async fn dispatch_rare<C: Backend>(
         Method::ArchiveBase => cluster_status::archive_base(service, caller, message).await,
         Method::RevisionTimes => cluster_status::revision_times(service, caller, message).await,
         Method::BrowseLevel => browse::level(service, caller, message).await,
+        Method::BrowseLastDelete => last_delete::find(service, caller, message).await,
+        Method::PlanLimits => plan::limits(service, caller).await,
+        Method::PlanCheck => plan::check(service, caller, message).await,
+        Method::PlanApply => plan::apply(service, caller, message).await,
         Method::LoadTop => load::top(service, caller, message).await,
         Method::LoadHistory => load::history(service, caller, message).await,
         Method::ChangeTenant => tenants::change(service, caller, message).await,

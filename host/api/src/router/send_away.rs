@@ -53,6 +53,7 @@ pub(super) fn reason<C: KvBackend>(
         }
         MemberList => MemberListRequest::decode(&message[..]).is_ok_and(|it| it.linearizable),
         Put | DeleteRange | Compact | Watch | ModuleCall | ModulePreview | Auth(_) => true,
+        PlanLimits | PlanCheck | PlanApply => true,
         LeaseGrant | LeaseRevoke | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases => true,
         Lock | Unlock | Campaign | Proclaim | Leader | Observe | Resign => true,
         // The health checks and the operator's calls concern this member.

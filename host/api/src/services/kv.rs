@@ -182,7 +182,7 @@ async fn propose<C: KvBackend>(
     Ok(respond(service, caller, proposed.revision, proposed.body))
 }
 
-fn respond<C: KvBackend>(
+pub(super) fn respond<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     revision: u64,

@@ -90,6 +90,20 @@ async fn check_near_limit<'s, C: KvBackend>(
     service.backend.write_room().claim(bytes).await.map(Some).map_err(refusal)
 }
 
+/// Rejects transactions that together would exceed the quota or the disks, and raises no alarm.
+pub(crate) async fn check_plan<C: KvBackend>(
+    service: &Service<C>,
+    transactions: &[pb::TxnRequest],
+) -> Result<(), Status> {
+    let cost = transactions.iter().map(|txn| txn_cost(txn, 0)).sum();
+    let is_full = || service.backend.write_room().try_claim(cost).err() == Some(NoRoom::Full);
+    if cost == 0 || fits_quota(service, cost).await? && !is_full() {
+        Ok(())
+    } else {
+        Err(no_space())
+    }
+}
+
 /// The rows of a finished compaction do not count, even if this member is still removing them.
 async fn fits_quota<C: KvBackend>(service: &Service<C>, cost: u64) -> Result<bool, RequestError> {
     if !has_room(service, cost) && !has_raised_alarm(service) {

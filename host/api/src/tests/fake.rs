@@ -609,6 +609,10 @@ impl ProcedureBackend for Fake {
         unsupported()
     }
 
+    async fn try_writes(&self, _: Vec<Bytes>, _: Slot) -> Result<Vec<String>, RequestError> {
+        unsupported()
+    }
+
     async fn preview_reactions(
         &self,
         _: proto::instar::v1::PreviewReactionsRequest,

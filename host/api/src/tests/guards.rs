@@ -71,7 +71,8 @@ fn decision(route: Route, has_gateway: bool) -> (&'static [Role], Guard, &'stati
 /// Instar's own methods, and whether each always needs `--machine-upgrades` on a public address. The two
 /// rollbacks and `Machine/Finalise` need it unless they concern what an upgrade has activated. That depends
 /// on the state, so the end-to-end cases `self_upgrade::` check it.
-const METHODS: [(&str, bool); 45] = [
+const METHODS: [(&str, bool); 49] = [
+    ("Browse/LastDelete", false),
     ("Browse/Level", false),
     ("Browse/Measure", false),
     ("Browse/Search", false),
@@ -115,6 +116,9 @@ const METHODS: [(&str, bool); 45] = [
     ("Module/Rollback", false),
     ("Module/Rows", false),
     ("Module/Statistics", false),
+    ("Plans/Apply", false),
+    ("Plans/Check", false),
+    ("Plans/Limits", false),
     ("Tenants/Change", false),
     ("Tenants/List", false),
     ("Tokens/SignOut", false),
@@ -405,7 +409,9 @@ async fn public_client_listener_stops_uploads_on_every_listener() {
                 let console = String::from_utf8_lossy(&console);
                 let mut responses = vec![&*grpc];
                 // The console offers only what its pages call.
-                if matches!(name, "Module/Discard" | "Module/Preview" | "Module/Rollback") {
+                if name.starts_with("Plans/")
+                    || matches!(name, "Module/Discard" | "Module/Preview" | "Module/Rollback")
+                {
                     assert!(console.contains("no such path"), "{console}");
                 } else {
                     responses.push(&console);

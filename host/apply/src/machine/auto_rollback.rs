@@ -75,6 +75,9 @@ pub fn run_commands(
     revision: u64,
     commands: &[instar_runtime::Entry],
 ) -> Result<(Applied, Option<Switch>), ApplyFailure> {
+    if context.is_dry_run() {
+        return Ok((context.machine.apply_next(overlay, instance, revision, commands)?, None));
+    }
     if context.slots.on_probation {
         return run_on_probation(context, overlay, revision, commands);
     }

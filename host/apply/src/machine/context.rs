@@ -12,10 +12,19 @@ use super::{environment, load};
 use crate::command::{FAILED_PRECONDITION, reject};
 use crate::failure::ApplyFailure;
 
+/// The state that entries are executed on.
+#[derive(Clone, Copy)]
+pub enum Base<'a> {
+    /// The result will be committed.
+    Live(&'a State),
+    /// The result will be discarded, so nothing is logged or counted.
+    DryRun(&'a Arc<View>),
+}
+
 /// The part of the `Applier` that executing an entry may read.
 #[derive(Clone, Copy)]
 pub struct MachineContext<'a> {
-    pub state: &'a State,
+    pub base: Base<'a>,
     /// The active machine.
     pub machine: &'a Machine,
     pub slots: &'a Slots,
@@ -25,7 +34,14 @@ pub struct MachineContext<'a> {
 impl MachineContext<'_> {
     /// The state before the next entry.
     pub fn view(&self) -> Arc<View> {
-        self.state.view()
+        match self.base {
+            Base::Live(state) => state.view(),
+            Base::DryRun(view) => view.clone(),
+        }
+    }
+
+    pub fn is_dry_run(&self) -> bool {
+        matches!(self.base, Base::DryRun(_))
     }
 
     /// The environment of the next entry.

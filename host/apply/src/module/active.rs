@@ -9,7 +9,7 @@ use bytes::Bytes;
 use instar_config::{Environment, ModuleRules};
 use instar_env::thread;
 use instar_metrics::metrics;
-use instar_raft::types::Entry;
+use instar_raft::types::{Command, Entry};
 use instar_runtime::{
     Access, CallError, ComponentRegistry, Configured, Hooks, Machine, Module, Moment, Operation,
     QueryError, Rejection, StateReader, split_path,
@@ -96,10 +96,34 @@ impl ActiveModules {
     ) -> Result<Self, ApplyFailure> {
         let slots = module_slots(tables)?;
         compile_missing(tables, registry, &slots)?;
+        for slot in &slots {
+            metrics().modules.set_state(&slot.name, slot.enabled, slot.failures);
+        }
+        Self::of_slots(tables, registry, slots)
+    }
+
+    /// Loads the modules so that their runs leave no log line or count. It leaves out those of version 1, and
+    /// returns the names of such modules that have hooks: they have few instances, and the apply thread needs one.
+    pub(super) fn for_dry_run(
+        view: &View,
+        registry: &Arc<ComponentRegistry>,
+    ) -> Result<(Self, Vec<String>), ApplyFailure> {
+        let mut loaded = Self::of_slots(view, registry, module_slots(view)?)?;
+        loaded.modules.iter_mut().for_each(|module| module.code.stop_recording());
+        let left_out = loaded.modules.extract_if(.., |module| module.is_version_1());
+        let with_hooks = left_out.filter(|it| it.serves().admit || it.serves().react);
+        let names = with_hooks.map(|module| module.name().to_owned()).collect();
+        Ok((loaded, names))
+    }
+
+    fn of_slots(
+        tables: &impl Tables,
+        registry: &Arc<ComponentRegistry>,
+        slots: Vec<pb::ModuleSlot>,
+    ) -> Result<Self, ApplyFailure> {
         let mounts = Mounts::of(&slots);
         let mut modules = Vec::new();
         for slot in slots {
-            metrics().modules.set_state(&slot.name, slot.enabled, slot.failures);
             if slot.enabled {
                 // `init` succeeded when the slot was written, so a failure now is this member's.
                 let active = ActiveModule::load(tables, registry, slot)?;
@@ -175,7 +199,10 @@ impl ActiveModules {
 
     /// Depends only on the entry, the enabled modules, the mounts and the environment.
     pub(super) fn work_of(&self, entry: &Entry) -> Option<Work> {
-        let command = command_of(entry)?;
+        self.work_of_command(command_of(entry)?)
+    }
+
+    pub(super) fn work_of_command(&self, command: &Command) -> Option<Work> {
         if command.for_host {
             return match kind_of(command)? {
                 Kind::CallModule(call) => Some(Work::Call(call)),

@@ -53,6 +53,23 @@ pub(super) fn not_inspectable() -> Stop {
     reject(INVALID_ARGUMENT, message).into()
 }
 
+/// Splits a request that has too many operations, or too many bytes, for one call of a module. Returns `None` if it
+/// has few enough, or cannot be split.
+pub(super) fn pages(
+    entry: &EntryContext<'_, '_>,
+    request: &Bytes,
+    requested: &[Requested],
+    author: Option<&str>,
+) -> Option<Vec<Bytes>> {
+    let is_small = requested.len() <= MODULE_EVENTS && request.len() <= MODULE_EVENT_BYTES;
+    if is_small || !entry.rules().admits_in_pages {
+        return None;
+    }
+    admitting(entry.modules, author)
+        .find(|module| requested.iter().any(|it| module.sees(&it.operation)))?;
+    kv_access::pages(request).filter(|pages| pages.len() > 1)
+}
+
 pub(super) fn operations(
     entry: &mut EntryContext<'_, '_>,
     request: &Bytes,

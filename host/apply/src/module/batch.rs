@@ -83,7 +83,7 @@ pub(crate) fn execute(
     ))
 }
 
-fn execute_entry<'a>(
+pub(super) fn execute_entry<'a>(
     draft: &mut Draft<'a>,
     modules: &'a ActiveModules,
     command: &instar_runtime::Entry,

@@ -459,6 +459,8 @@ impl<'a, 'b> EntryContext<'a, 'b> {
             }
             if !slot.enabled {
                 versions::pass_over_others(self.draft.overlay()?, &slot)?;
+            }
+            if !slot.enabled && !self.draft.context.is_dry_run() {
                 tracing::error!(
                     module = slot.name,
                     failures = slot.failures,

@@ -28,7 +28,10 @@ pub(super) fn apply_request(
 ) -> Result<Bytes, Stop> {
     let is_retry = entry.ends_leases && matches!(effects, Effects::OfLeases { .. });
     match effects {
-        Effects::Operations(requested) => admit::operations(entry, request, requested, author)?,
+        Effects::Operations(requested) => match admit::pages(entry, request, requested, author) {
+            Some(pages) => admit_pages(entry, request, &pages, author)?,
+            None => admit::operations(entry, request, requested, author)?,
+        },
         Effects::OfLeases { .. } => entry.ends_leases = true,
         Effects::Nothing => {}
         Effects::Unknown => return Err(admit::not_inspectable()),
@@ -74,6 +77,28 @@ pub(super) fn apply_request(
         return expire_one_by_one(entry, &expiries, effects);
     }
     Reactions::to(entry, changed, revision)?.apply(entry, request, before, body)
+}
+
+/// Applies the pages of a long transaction as requests of their own, and then undoes them. A module that limits a
+/// total thus sees each page after its reactions to the earlier ones.
+fn admit_pages(
+    entry: &mut EntryContext<'_, '_>,
+    request: &Bytes,
+    pages: &[Bytes],
+    author: Option<&str>,
+) -> Result<(), Stop> {
+    admit::check_permission(entry, request)?;
+    let before = entry.draft.checkpoint()?;
+    for page in pages {
+        let applied = apply_request(entry, page, &kv_access::effects(page), author);
+        // The machine's outcome is that of the page, and not of the entry.
+        applied.map_err(|stop| match stop {
+            Stop::RejectedByMachine(rejection) => Stop::Rejected(rejection),
+            stop => stop,
+        })?;
+        entry.renew_fuel();
+    }
+    Ok(entry.draft.roll_back(before)?)
 }
 
 /// Each expired lease has its own revision, so `react` must see it on its own. Once a module has

@@ -12,6 +12,7 @@ use proto::instar::kv;
 use proto::instar::kv::request::Kind;
 
 use crate::internal_request::internal_request;
+use crate::limits::{MODULE_EVENT_BYTES, MODULE_EVENTS};
 
 /// etcd's range end for "all following keys". It is also the smallest possible key.
 pub(super) const NO_END: &[u8] = &[0];
@@ -78,6 +79,33 @@ pub fn permission_check(request: &Bytes) -> Option<Bytes> {
 pub(super) fn txn_of(txn: pb::TxnRequest, asker: &kv::Asker) -> Bytes {
     let kind = Some(Kind::Etcd(InternalRaftRequest { txn: Some(txn), ..Default::default() }));
     [kv::Request { kind }.encode_to_vec(), asker.encode_to_vec()].concat().into()
+}
+
+/// The operations of a transaction that has one branch and is not nested, as transactions without comparisons.
+pub(super) fn pages(request: &Bytes) -> Option<Vec<Bytes>> {
+    let Kind::Etcd(etcd) = kv::Request::decode(request.clone()).ok()?.kind? else { return None };
+    let pb::TxnRequest { success, failure, .. } = etcd.txn?;
+    let is_nested = success.iter().any(|it| matches!(it.request, Some(Op::RequestTxn(_))));
+    if is_nested || !failure.is_empty() {
+        return None;
+    }
+    let mut pages = Vec::<Vec<pb::RequestOp>>::new();
+    let mut bytes = 0;
+    for operation in success {
+        bytes += operation.encoded_len();
+        match pages.last_mut() {
+            Some(page) if page.len() < MODULE_EVENTS && bytes <= MODULE_EVENT_BYTES => {
+                page.push(operation);
+            }
+            _ => {
+                bytes = operation.encoded_len();
+                pages.push(vec![operation]);
+            }
+        }
+    }
+    let asker = asker(request);
+    let page = |success| txn_of(pb::TxnRequest { success, ..Default::default() }, &asker);
+    Some(pages.into_iter().map(page).collect())
 }
 
 /// Appends operations to a request. They are applied in the same revision.

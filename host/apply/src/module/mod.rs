@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! batch > mounted > procedures > alarms, hooks > admit, react > changes, leases > entry > draft
-//! preview > batch, contents, live_query, rows, validation > activation, query, waiters
+//! dry_run, preview > batch, contents, live_query, rows, validation > activation, query, waiters
 //!     > active, former_mounts, permissions > conventions, missed, request_ids > timers
 //!     > reader, commands, removal > kv_access, settings > mounts, read_set, target, versions, wait
 //! ```
@@ -21,6 +21,7 @@ pub mod commands;
 pub(crate) mod contents;
 mod conventions;
 mod draft;
+pub(crate) mod dry_run;
 mod entry;
 pub(crate) mod former_mounts;
 mod hooks;

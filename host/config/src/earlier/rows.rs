@@ -49,6 +49,7 @@ pub const CURRENT: Rules = Rules {
         keeps_former_mounts: true,
         offsets_index: true,
         reports_enabling: true,
+        admits_in_pages: true,
     },
 };
 
@@ -58,6 +59,7 @@ pub const V12: Rules = Rules {
         keeps_former_mounts: false,
         offsets_index: false,
         reports_enabling: false,
+        admits_in_pages: false,
         ..CURRENT.modules
     },
     ..CURRENT

@@ -85,6 +85,8 @@ pub struct ModuleRules {
     pub offsets_index: bool,
     /// Whether a module can ask for a timer when it is enabled again.
     pub reports_enabling: bool,
+    /// Whether `admit` sees a long transaction in pages. Otherwise too many operations are rejected.
+    pub admits_in_pages: bool,
     /// Whether a module can name other procedures to run in a transaction.
     pub has_transaction_procedures: bool,
     /// Whether a role that may use a procedure may use it with any path.

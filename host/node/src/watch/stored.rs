@@ -4,7 +4,7 @@
 //! revision is never in memory. The hub reads it once to find each watcher's first and last row, and each stream
 //! reads the rows between those as its client takes them.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -27,7 +27,12 @@ pub struct RowSpan {
 
 impl RowSpan {
     pub(super) fn of_revision(revision: i64) -> Self {
-        Self { end: first_key(revision.saturating_add(1)), ..Self::from_revision(revision) }
+        Self::of_revisions(revision..revision.saturating_add(1))
+    }
+
+    /// Without the end.
+    pub fn of_revisions(revisions: Range<i64>) -> Self {
+        Self { start: first_key(revisions.start), end: first_key(revisions.end) }
     }
 
     pub(super) fn from_revision(revision: i64) -> Self {

@@ -169,7 +169,12 @@ impl Module {
                 Runner::V2(image?)
             }
         };
-        Ok(Configured { module: self.clone(), description: description.clone(), runner })
+        Ok(Configured {
+            module: self.clone(),
+            description: description.clone(),
+            runner,
+            is_recorded: true,
+        })
     }
 }
 
@@ -178,6 +183,7 @@ pub struct Configured {
     module: Module,
     description: Arc<ModuleDescription>,
     runner: Runner,
+    is_recorded: bool,
 }
 
 enum Runner {
@@ -188,6 +194,11 @@ enum Runner {
 impl Configured {
     pub fn description(&self) -> &ModuleDescription {
         &self.description
+    }
+
+    /// From now on, its runs leave no log line or count.
+    pub fn stop_recording(&mut self) {
+        self.is_recorded = false;
     }
 
     /// Runs a hook, and deducts the fuel used from `fuel`.
@@ -206,6 +217,9 @@ impl Configured {
         let before = *fuel;
         let mut lines = Lines::default();
         let result = self.run_checked(hook, access, moment, fuel, &mut lines);
+        if !self.is_recorded {
+            return result;
+        }
         let (fuel, time) = (before - *fuel, started.elapsed());
         metrics().guest.fuel.inc_by(fuel);
         let (description, telemetry) = (&self.description, &self.module.inner.telemetry);
@@ -254,7 +268,9 @@ impl Configured {
     /// Logs and counts a warning about a request that was admitted.
     pub fn warn(&self, index: u64, warning: &str) {
         self.log(index, Level::Warn, warning);
-        metrics().modules.warnings.with_label_values(&[&self.description().name]).inc();
+        if self.is_recorded {
+            metrics().modules.warnings.with_label_values(&[&self.description().name]).inc();
+        }
     }
 
     /// Adds an error to the module's log that has no client to go to.
@@ -268,6 +284,9 @@ impl Configured {
     }
 
     fn log(&self, index: u64, level: Level, text: &str) {
+        if !self.is_recorded {
+            return;
+        }
         let mut lines = Lines::default();
         lines.push(level, text);
         self.module.inner.telemetry.log(&self.description().name, index, lines);

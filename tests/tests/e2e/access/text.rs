@@ -13,7 +13,7 @@ use tokio::io::AsyncReadExt;
 const HOSTILE: &str = "\u{1b}]0;title\u{7}\u{9b}2J\u{202e}\rover\nforged";
 
 /// Each command that shows stored text. `@` stands for the hostile text, and `LEASE` for its lease.
-const COMMANDS: [&str; 25] = [
+const COMMANDS: [&str; 26] = [
     "get /app/ --prefix",
     "get /app/ --prefix --keys-only",
     "put /app/@ @ --prev-kv --lease LEASE",
@@ -30,6 +30,7 @@ const COMMANDS: [&str; 25] = [
     "role grant-permission @ read /app/@ --prefix",
     "history /app/",
     "export /app/",
+    "diff /none/ /app/",
     "undo --to-rev 1 --prefix /app/ --dry-run",
     "top --once --by key",
     "top --once --by size",

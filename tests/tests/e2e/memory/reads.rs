@@ -16,7 +16,7 @@ pub enum Outcome {
     MayBeRefused,
 }
 
-pub const COMMANDS: [(&str, Outcome); 18] = [
+pub const COMMANDS: [(&str, Outcome); 19] = [
     ("get /large/ --prefix -w protobuf", Outcome::MayBeRefused),
     ("get /large/ --prefix --keys-only -w protobuf", Outcome::MayBeRefused),
     ("get /large/ --prefix --sort-by=MODIFY -w protobuf", Outcome::MayBeRefused),
@@ -24,6 +24,7 @@ pub const COMMANDS: [(&str, Outcome); 18] = [
     ("get /large/ --prefix --limit=10 --rev=5 -w protobuf", Outcome::Succeeds),
     ("get /large/ --prefix --stream -w protobuf", Outcome::Succeeds),
     ("export /large/ export.jsonl", Outcome::Succeeds),
+    ("diff /large/ /large/", Outcome::Succeeds),
     ("history /large/", Outcome::Succeeds),
     ("undo --prefix /large/ --to-rev 5 --dry-run", Outcome::Succeeds),
     ("lease timetolive 1 --keys -w protobuf", Outcome::MayBeRefused),

@@ -48,7 +48,7 @@ pub async fn undo_of_a_revision(world: &mut World) -> Result<()> {
     app.succeeds("put /app/users/a carl").await?;
     let revision = world.revision().await?;
     app.succeeds("put /app/users/a dora").await?;
-    let skipped = root.run(&format!("undo --yes --rev {revision}")).await?;
+    let skipped = root.run(&format!("undo --yes --skip-conflicts --rev {revision}")).await?;
     has(&skipped.stdout, &["skip     /app/users/a", "Nothing to undo"])?;
     world.check().await
 }

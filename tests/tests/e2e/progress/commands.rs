@@ -15,7 +15,7 @@ const REFERENCE: &str = include_str!("../../../../docs/instarctl.md");
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// These succeed whenever a quorum responds.
-const READS: &str = "get key;export key;lease list;lease timetolive 1;member list;top --once;\
+const READS: &str = "get key;export key;diff none nothing;lease list;lease timetolive 1;member list;top --once;\
     history key;machine list;machine get -o machine.wasm;module list;\
     module get queue -o queue.wasm;module describe queue;module logs queue;module rows queue;\
     upgrade status;tenant list";

@@ -5,7 +5,7 @@ mod bucket;
 mod damage;
 mod disasters;
 mod healing;
-mod moments;
+pub mod moments;
 mod s3;
 pub mod support;
 mod undo;

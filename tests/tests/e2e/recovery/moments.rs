@@ -10,7 +10,7 @@ use tests::needs_instar;
 use super::support::{Archive, revision, values};
 
 /// A time that is after every earlier write, and before every later one.
-async fn moment() -> u64 {
+pub async fn moment() -> u64 {
     tokio::time::sleep(Duration::from_millis(2)).await;
     let time_ms = clock::now_ms();
     tokio::time::sleep(Duration::from_millis(2)).await;

@@ -37,9 +37,11 @@ async fn fill(client: &Client, keys: usize, value: &str) -> Result<()> {
 /// Starts an undo, and waits until it asks.
 async fn asking(ctl: &Ctl, command: &str) -> Result<Child> {
     let mut child = ctl.spawn(command)?;
-    let mut question = [0; "Write these changes?".len()];
-    child.stderr.as_mut().context("no stderr")?.read_exact(&mut question).await?;
-    ensure!(question.starts_with(b"Write these"), "{}", String::from_utf8_lossy(&question));
+    let (stderr, mut printed) = (child.stderr.as_mut().context("no stderr")?, Vec::new());
+    while !printed.ends_with(b"Write these changes?") {
+        let byte = stderr.read_u8().await;
+        printed.push(byte.with_context(|| String::from_utf8_lossy(&printed).into_owned())?);
+    }
     Ok(child)
 }
 
@@ -51,13 +53,13 @@ pub async fn revision_is_found_and_reverted(ctx: TestContext) -> Result<Verdict>
     needs_etcd!();
     for program in [Program::Instar, Program::Etcd] {
         let (_cluster, client, ctl) = start(&ctx, program).await?;
-        revert_a_delete(&client, &ctl).await.with_context(|| format!("{program:?}"))?;
+        revert_a_delete(&client, &ctl, program).await.with_context(|| format!("{program:?}"))?;
         revert_a_transaction(&client, &ctl).await.with_context(|| format!("{program:?}"))?;
     }
     Ok(Verdict::Passed)
 }
 
-async fn revert_a_delete(client: &Client, ctl: &Ctl) -> Result<()> {
+async fn revert_a_delete(client: &Client, ctl: &Ctl, program: Program) -> Result<()> {
     fill(client, 300, "old").await?;
     for lease in 1..=3 {
         client.grant(lease, 3_600).await?;
@@ -83,25 +85,30 @@ async fn revert_a_delete(client: &Client, ctl: &Ctl) -> Result<()> {
     let older = format!("/app/0000002, ...\nFor older revisions, add --before-rev {mistake}.\n");
     ensure!(listed.lines().count() == 6 && listed.ends_with(&older), "{listed}");
 
-    let undo = format!("undo --rev {mistake}");
+    let refused = ctl
+        .fails(&format!("undo --rev {mistake} --yes"), "3 keys would have to be skipped")
+        .await?;
+    ensure!(refused.stdout.matches("skip     /app/").count() == 3, "{refused:?}");
+    let undo = format!("undo --rev {mistake} --skip-conflicts");
     ctl.fails(&undo, "pass --yes").await?;
     ctl.with_input("n\n").fails(&undo, "nothing was written").await?;
     let plan = ctl.succeeds(&format!("{undo} --dry-run")).await?;
-    ensure!(plan.matches("restore  /app/").count() == 300 && plan.contains("not atomic"), "{plan}");
-    ensure!(values(client, "/app/", 0).await?.len() == 1, "a plan has written");
+    ensure!(plan.matches("restore  /app/").count() == 300, "{plan}");
+    ensure!(plan.contains("not atomic") == (program == Program::Etcd), "{plan}");
 
     let mut child = asking(ctl, &undo).await?;
     client.put("/app/0000003", "new").await?;
     client.revoke(3).await?;
     agree(&mut child).await?;
-    let printed = String::from_utf8(child.wait_with_output().await?.stdout)?;
+    let stopped = String::from_utf8(child.wait_with_output().await?.stderr)?;
+    ensure!(stopped.contains("/app/0000003 has changed after the plan"), "{stopped}");
+    ensure!(values(client, "/app/", 0).await?.len() == 2, "a plan has written");
+    let printed = ctl.succeeds(&format!("{undo} --yes")).await?;
     for line in [
         "skip     /app/0000001 (it has changed since)",
         "skip     /app/0000002 (it has changed since)",
         "skip     /app/leased2 (its lease 0000000000000002 is gone)",
-        "Plan: restore 300 keys, revert 0, delete 0; 3 skipped, 0 already as wanted.",
-        "skip     /app/0000003 (it has changed after the plan)",
-        "skip     /app/leased3 (its lease 0000000000000003 is gone)",
+        "Plan: restore 298 keys, revert 0, delete 0; 5 skipped, 0 already as wanted.",
         "Done: 298 keys written, 5 skipped.",
     ] {
         ensure!(printed.lines().any(|it| it == line), "no {line:?} in: {printed}");
@@ -142,7 +149,7 @@ pub async fn undo_is_limited_and_says_when_it_did_nothing(ctx: TestContext) -> R
     let then = revision(client.put_leased("/app/leased", 1).await?.header);
     let revoked = revision(client.revoke(1).await?.header);
     ctl.fails(&format!("undo --rev {revoked} -y"), "--drop-lost-leases").await?;
-    ctl.fails(&format!("undo --prefix /app/ --to-rev {then} -y"), "nothing was undone").await?;
+    ctl.fails(&format!("undo --prefix /app/ --to-rev {then} -y"), "nothing was written").await?;
     let undo = format!("undo --rev {revoked} -y --drop-lost-leases");
     ctl.succeeds(&undo).await?;
     ensure!(client.get("/app/leased").await?.kvs[0].lease == 0);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use instar_apply::{Evaluation, LiveQuery, Mount, Via, Wait, Waiters};
 use instar_node::scheduler::Slot;
 use instar_runtime::Telemetry;
@@ -70,6 +71,15 @@ impl ProcedureBackend for NodeBackend {
     ) -> Result<Option<Wait>, RequestError> {
         self.check_service()?;
         procedure::would_wait(&self.shared, &self.module_pool, slot, call, identity).await
+    }
+
+    async fn try_writes(
+        &self,
+        requests: Vec<Bytes>,
+        slot: Slot,
+    ) -> Result<Vec<String>, RequestError> {
+        self.check_service()?;
+        procedure::try_writes(&self.shared, &self.module_pool, slot, requests).await
     }
 
     async fn preview_reactions(

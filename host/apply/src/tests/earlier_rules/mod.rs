@@ -11,7 +11,7 @@
 //! - in `modules.txt`: `has_failure_policies`, `reaction_pages`, `admits_revocations` and
 //!   `records_missed_reactions`.
 //!
-//! `state_format` changes no digest, and `offsets_index` and `reports_enabling` none of a log that
+//! `state_format` changes no digest, and `admits_in_pages`, `offsets_index` and `reports_enabling` none of a log that
 //! 0.7.0 and its modules can write.
 
 mod calls;

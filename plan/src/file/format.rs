@@ -1,4 +1,4 @@
-//! The JSON objects in a key file: those that `export` writes, and the output of `etcdctl get -w json`.
+//! The JSON objects in a key file: those of an export, the output of `etcdctl get -w json`, and its elements.
 //!
 //! ```text
 //! {"export":"begin","prefix":"/app/"}
@@ -29,7 +29,8 @@ pub fn key_line(pair: &KeyValue) -> String {
     format!("{{{},{}{leased}}}\n", field("key", &pair.key), field("value", &pair.value))
 }
 
-fn field(name: &str, bytes: &[u8]) -> String {
+/// A field of an object: as text if it is UTF-8, and otherwise in base64.
+pub fn field(name: &str, bytes: &[u8]) -> String {
     match str::from_utf8(bytes) {
         Ok(text) => format!("\"{name}\":{}", Value::from(text)),
         Err(_) => format!("\"{name}_base64\":\"{}\"", STANDARD.encode(bytes)),
@@ -37,7 +38,11 @@ fn field(name: &str, bytes: &[u8]) -> String {
 }
 
 /// The bytes of the field `name`, which has either form.
-pub fn bytes_of(name: &str, text: Option<String>, base64: Option<String>) -> Result<Bytes, String> {
+pub(super) fn bytes_of(
+    name: &str,
+    text: Option<String>,
+    base64: Option<String>,
+) -> Result<Bytes, String> {
     match (text, base64) {
         (Some(text), None) => Ok(text.into()),
         (None, Some(base64)) => decode(&format!("{name}_base64"), &base64),
@@ -46,23 +51,22 @@ pub fn bytes_of(name: &str, text: Option<String>, base64: Option<String>) -> Res
     }
 }
 
-pub fn decode(name: &str, base64: &str) -> Result<Bytes, String> {
+pub(super) fn decode(name: &str, base64: &str) -> Result<Bytes, String> {
     let decoded = STANDARD.decode(base64);
     decoded.map(Bytes::from).map_err(|error| format!("\"{name}\" is not base64: {error}"))
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Marker {
+pub(super) enum Marker {
     Begin,
     End,
 }
 
-/// The fields of every kind of object. An unknown one may be a misspelt `leased`, or show that
-/// `key` is in base64.
-#[derive(Deserialize)]
+/// The fields of every kind of object. An unknown one may be a misspelt `leased`.
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Object {
+pub(super) struct Object {
     pub key: Option<String>,
     pub key_base64: Option<String>,
     pub value: Option<String>,
@@ -74,24 +78,29 @@ pub struct Object {
     pub prefix_base64: Option<String>,
 
     pub header: Option<IgnoredAny>,
-    pub kvs: Option<Vec<EtcdctlPair>>,
+    pub kvs: Option<Vec<Object>>,
     pub more: Option<bool>,
     #[serde(rename = "count")]
     _count: Option<IgnoredAny>,
+
+    #[serde(skip)]
+    pub elements: Option<Vec<Object>>,
+
+    /// jq may have rounded it, and the JSON gateway quotes it. etcdctl omits the lease 0.
+    pub lease: Option<Value>,
+    create_revision: Option<IgnoredAny>,
+    mod_revision: Option<IgnoredAny>,
+    version: Option<IgnoredAny>,
 }
 
-/// etcdctl prints bytes in base64, also with `--hex`, and omits an empty value and the lease 0.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct EtcdctlPair {
-    pub key: String,
-    pub value: Option<String>,
-    /// jq may have rounded it, and the JSON gateway quotes it.
-    pub lease: Option<Value>,
-    #[serde(rename = "create_revision")]
-    _create_revision: Option<IgnoredAny>,
-    #[serde(rename = "mod_revision")]
-    _mod_revision: Option<IgnoredAny>,
-    #[serde(rename = "version")]
-    _version: Option<IgnoredAny>,
+impl Object {
+    pub fn of_array(elements: Vec<Object>) -> Self {
+        Self { elements: Some(elements), ..Self::default() }
+    }
+
+    /// Whether it is an element of `kvs`, whose `key` and `value` are in base64.
+    pub fn is_element(&self) -> bool {
+        self.lease.is_some()
+            || self.create_revision.or(self.mod_revision).or(self.version).is_some()
+    }
 }
