@@ -126,7 +126,7 @@ fn collect(work: &Path, into: &Path) -> Result<(), String> {
     };
     let mut files = FILES.map(|file| work.join(file)).to_vec();
     files.push(setup::workspace().join(HOSTILE));
-    // Each is called PACKAGE-HASH.
+    // Each is called PACKAGE-HASH by the cargo of the releases so far.
     for build in list(&work.join("target/debug/build"))? {
         let name = build.file_name().unwrap_or_default().to_string_lossy();
         let is_guest = name.rsplit_once('-').is_some_and(|(package, _)| GUESTS.contains(&package));

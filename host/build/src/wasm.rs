@@ -79,8 +79,8 @@ pub fn cargo(
 /// directory is locked, and a directory per build script would compile the shared dependencies
 /// repeatedly, which takes longer than the guests themselves.
 pub fn shared_target_directory(out: &Path, name: &str) -> PathBuf {
-    // <target>/<profile>/build/<package>/out
-    out.ancestors().nth(4).unwrap_or(out).join(name)
+    // <target>/<profile>/build/<package>/<hash>/out
+    out.ancestors().nth(5).unwrap_or(out).join(name)
 }
 
 /// The rustc flags in cargo's encoded form: separated by 0x1f, so that paths may contain spaces.

@@ -203,18 +203,18 @@ pub async fn standby_follows_both_sizes(ctx: TestContext) -> Result<Verdict> {
     let mut new = restored(Program::Etcd, 1, &ctx.directory.join("new"), &backup, &[]).await?;
     let migrate = ctl.flags(&["migrate", &new.members[0].address]);
     let mut migration = Migration::start(&migrate)?;
-    migration.expect_line("HashKV matches at").await?;
+    migration.expect_line("To switch over").await?;
     ctl.with_input(&lines("/a/", 10_000, 125)).succeeds("import -").await?;
     ensure!(current(&client).await? == 3, "the plan took several revisions");
     let standby = new.client(0);
     until("the standby has the plan", async || Ok(current(&standby).await? == 3)).await?;
 
     ctl.with_input(&lines("/b/", 4_000, 1_000)).succeeds("import - --atomic").await?;
-    migration.must_fail(1, "--max-request-bytes").await?;
+    migration.expect_log("--max-request-bytes").await?;
     new.members[0].terminate().await?;
     new.members[0].flags.push("--max-request-bytes=40000000".into());
     new.members[0].start().await?;
-    let (_migration, standby) = (Migration::start(&migrate)?, new.client(0));
+    let standby = new.client(0);
     until("the standby has the large plan", async || Ok(count(&standby, "/b/").await? == 4_000))
         .await?;
     Ok(Verdict::Passed)
