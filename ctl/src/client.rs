@@ -356,7 +356,7 @@ impl Client {
         let mut learners = if self.settings.endpoints.len() > 1 { LEARNER_RETRIES_MAX } else { 0 };
         loop {
             let endpoint = self.endpoint();
-            let status = match send_in_time(self.deadline.get(), attempt(self.service())).await? {
+            let status = match self.before_deadline(attempt(self.service())).await? {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status,
             };
@@ -381,6 +381,18 @@ impl Client {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             self.leave(&endpoint, Some(failure)).await?;
+        }
+    }
+
+    /// Awaits `request` until the deadline, which `restart_timeout` may move meanwhile.
+    async fn before_deadline<T>(&self, request: impl Future<Output = T>) -> Result<T, Failure> {
+        let mut request = std::pin::pin!(request);
+        loop {
+            let deadline = self.deadline.get();
+            match send_in_time(deadline, &mut request).await {
+                Err(_) if self.deadline.get() > deadline => {}
+                response => return response,
+            }
         }
     }
 

@@ -16,8 +16,10 @@ pub const INVALID_INPUT: i32 = 3;
 pub const BAD_FEATURE: i32 = 4;
 pub const INTERRUPTED: i32 = 5;
 pub const BAD_ARGUMENTS: i32 = 128;
-/// For `lock --stop-on-loss`, which also exits with its command's code. Few commands use this one.
+/// For `elect`, and for `lock`, which also exits with its command's code. Few commands use this one.
 pub const LOCK_LOST: i32 = 122;
+/// For `lock --wait`: another client still holds the lock.
+pub const LOCK_HELD: i32 = 123;
 /// For `migrate`, so that a supervisor knows not to start it again.
 pub const PROMOTED: i32 = 121;
 

@@ -44,6 +44,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use command_line::{Command, Parsed};
+use commands::concurrency::guard;
 use failure::Failure;
 
 #[global_allocator]
@@ -54,7 +55,12 @@ fn main() {
     let program = args.next().unwrap_or_default();
     let root =
         programs::named(&Path::new(&program).file_stem().unwrap_or_default().to_string_lossy());
-    let code = match run(root, args) {
+    let result = if program == guard::NAME {
+        block_on(async { Ok(guard::run(args.collect()).await?) })
+    } else {
+        run(root, args)
+    };
+    let code = match result {
         Ok(()) => 0,
         Err(failure) => {
             failure.report();
@@ -62,6 +68,14 @@ fn main() {
         }
     };
     std::process::exit(code);
+}
+
+fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = runtime.block_on(work);
+    // Do not wait for a thread that is blocked on stdin.
+    runtime.shutdown_background();
+    result
 }
 
 fn run(root: &'static Command, args: impl Iterator<Item = OsString>) -> Result<(), Failure> {
@@ -78,11 +92,7 @@ fn run(root: &'static Command, args: impl Iterator<Item = OsString>) -> Result<(
         Ok(Parsed::Help(path)) => output::write_out(commands::shell::help::text(&path).as_bytes()),
         Ok(Parsed::Run(invocation)) => {
             let Some(run) = invocation.command.run else { return Ok(()) };
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let result = runtime.block_on(run(invocation));
-            // Do not wait for a thread that is blocked on stdin.
-            runtime.shutdown_background();
-            result
+            block_on(run(invocation))
         }
         Err(error) => {
             // For `diff`, the usual status would mean a difference.

@@ -10,6 +10,7 @@ mod load;
 mod machines;
 mod modules;
 mod plans;
+mod prefix_mistakes;
 mod serving;
 mod upgrade;
 
@@ -17,6 +18,7 @@ pub use alarm::{Alarm, AlarmKind, LOST_WRITES_ADVICE};
 pub use keys::{after_prefix, prefix_end};
 pub use machines::is_built_in;
 pub use plans::PlanSize;
+pub use prefix_mistakes::prefix_mistake;
 pub use upgrade::{member_label, upload_disagreement};
 
 /// An encoded `FileDescriptorSet` of all packages below, including the HTTP annotations of etcd's

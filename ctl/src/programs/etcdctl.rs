@@ -278,6 +278,8 @@ const MAKE_MIRROR: Command = Command::new(
     ),
     flag("dest-prefix", Kind::Text, "", "prefix that replaces --prefix at the destination"),
     flag("no-dest-prefix", Kind::Bool, "", "strip the prefix at the destination"),
+    flag("prune", Kind::Bool, "", "first delete the destination's keys that the source lacks"),
+    flag("keep-extra", Kind::Bool, "", "keep the destination's keys that the source lacks"),
     DESTINATION[0],
     DESTINATION[1],
     DESTINATION[2],
@@ -303,8 +305,20 @@ const LOCK: Command = Command::new(
     flag(
         "stop-on-loss",
         Kind::Bool,
+        "true",
+        "stop the command and its children before the lock can expire, and exit with status 122",
+    ),
+    flag(
+        "wait",
+        Kind::Duration,
         "",
-        "if the lock is lost, stop the command and its children, and exit with status 122",
+        "exit with status 123 if another client holds the lock for this long; 0s does not wait",
+    ),
+    flag(
+        "hold-at-least",
+        Kind::Duration,
+        "",
+        "leave the lock held until this long after it was acquired, even if the command ends sooner",
     ),
 ])
 .run(|invocation| Box::pin(lock::run(invocation)));

@@ -5,7 +5,7 @@ use super::module::{MODULE, SERVER};
 use super::recovery::{ARCHIVE, HISTORY, UNDO};
 use super::tenant::TENANT;
 use super::{etcdctl, etcdutl};
-use crate::command_line::{Command, Kind, flag};
+use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::cluster::upgrade;
 use crate::commands::key_file::{diff, export, import};
 use crate::commands::kv::definitions::{DEL, DEL_FLAGS, KV};
@@ -123,7 +123,7 @@ const MIGRATE: Command = Command::new(
     flag(
         "follow-auth",
         Kind::Bool,
-        "",
+        "true",
         "also copy later changes of users, roles and authentication, and undo those made on the \
          new cluster",
     ),
@@ -141,12 +141,7 @@ const MIGRATE: Command = Command::new(
         "",
         "at the start, wait for both clusters without a time limit",
     ),
-    flag(
-        "allow-mounts",
-        Kind::Bool,
-        "",
-        "copy to etcd although a module of the old cluster has a mount",
-    ),
+    ALLOW_MOUNTS,
     flag(
         "listen-metrics",
         Kind::Text,
@@ -163,7 +158,7 @@ const PROMOTE: Command = Command::new(
     "Ends a standby for good: `migrate` never writes to it again",
 )
 .group(etcdctl::MAINTENANCE)
-.flags(&[flag(
+.flags(&[ALLOW_MOUNTS, flag(
     "skip-revisions",
     Kind::Bool,
     "",
@@ -171,9 +166,16 @@ const PROMOTE: Command = Command::new(
 )])
 .run(|invocation| Box::pin(migrate::promote(invocation)));
 
+const ALLOW_MOUNTS: Flag = flag(
+    "allow-mounts",
+    Kind::Bool,
+    "",
+    "switch although modules, their mounts or tenants' limits stay on the old cluster",
+);
+
 const REHEARSE: Command = Command::new(
     "rehearse",
-    "[options] [<file> | -- <etcd's flags>]",
+    "[options] [<YAML file> | -- <etcd's flags>]",
     "Tries a take-over beside a running etcd member, and changes nothing",
 )
 .group(etcdctl::MAINTENANCE)
@@ -181,10 +183,18 @@ const REHEARSE: Command = Command::new(
     ("instarctl rehearse", "with the settings of the etcd that runs on this host"),
     ("instarctl rehearse /etc/kubernetes/manifests/etcd.yaml", "with kubeadm's manifest"),
     ("instarctl rehearse --for 10m /etc/etcd/etcd.conf.yml", "with etcd's configuration file"),
+    ("instarctl rehearse --env-file /etc/default/etcd", "with a file of ETCD_ variables"),
     ("instarctl rehearse -- --name=one --data-dir=/var/lib/etcd", "with etcd's flags"),
 ])
 .flags(&[
     flag("pid", Kind::Unsigned, "", "the process ID of etcd, if several run on this host"),
+    flag("env-file", Kind::Text, "", "read etcd's settings from this file of ETCD_ variables"),
+    flag(
+        "allow-certificate-users",
+        Kind::Bool,
+        "",
+        "pass although a forwarding member does not serve clients that log in only by certificate",
+    ),
     flag("data-dir", Kind::Text, "", "etcd's data directory, if its flags name another path"),
     flag("for", Kind::Duration, "1m", "how long to replay etcd's writes"),
     flag("scratch-dir", Kind::Text, "/var/tmp", "where to keep a temporary copy of the data"),

@@ -172,8 +172,13 @@ fn growth(history: &pb::MemberHistory, quota_bytes: i64) -> Option<(f64, f64)> {
     })
 }
 
-/// Names the prefix or the module that takes the most space.
-pub fn space(sizes: &pb::SizesResponse, modules: &[pb::ModuleStatus]) -> Finding {
+/// Names the prefix or the module that takes the most space. `has_retention` says whether
+/// auto-compaction is on.
+pub fn space(
+    sizes: &pb::SizesResponse,
+    modules: &[pb::ModuleStatus],
+    has_retention: bool,
+) -> Finding {
     let in_keys = sizes.total.as_ref().map_or(0, |it| it.live_bytes + it.history_bytes);
     let in_modules = modules.iter().map(module_bytes).sum::<u64>();
     let in_prefix = sizes.prefixes.first().map_or(0, |it| it.live_bytes + it.history_bytes);
@@ -214,7 +219,10 @@ pub fn space(sizes: &pb::SizesResponse, modules: &[pb::ModuleStatus]) -> Finding
             "{percent:.0} % of the data is in {name}: {keys} with {live}, and {history} of \
              history"
         ),
-        if total.history_bytes > total.live_bytes {
+        if total.history_bytes > total.live_bytes && has_retention {
+            "most of the data is history that auto-compaction still keeps: run `compaction` with the \
+             current revision, and shorten --auto-compaction-retention or raise --quota-backend-bytes"
+        } else if total.history_bytes > total.live_bytes {
             "most of the data is history: run `compaction` with the current revision, and set \
              --auto-compaction-retention; `top --by size` has the details"
         } else {
@@ -290,7 +298,7 @@ mod tests {
                 pb::ModuleContents { private_bytes, request_id_bytes, ..Default::default() };
             let usage = pb::ModuleUsage { contents: Some(contents), ..Default::default() };
             let module = pb::ModuleStatus { usage: Some(usage), ..Default::default() };
-            format!("{:?}", space(&pb::SizesResponse::default(), &[module]))
+            format!("{:?}", space(&pb::SizesResponse::default(), &[module], false))
         };
         assert!(remedy(3_000_000, 2_000).contains("`purge`"));
         assert!(remedy(2_000, 3_000_000).contains("expire"));

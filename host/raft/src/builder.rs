@@ -194,7 +194,8 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         tokio::spawn(membership.clone().run());
         tokio::spawn(detect_removal(peers.clone(), elections.closed_streams()));
         tokio::spawn(follow_metrics(raft, peers.clone(), flushes, elections));
-        tokio::spawn(watch_quorum(peers.clone(), options.auto_join.is_some()));
+        let advertised = options.advertised_peer_urls.clone();
+        tokio::spawn(watch_quorum(peers.clone(), options.auto_join.is_some(), advertised));
         tokio::spawn(Handover::new(peers.clone(), membership.clone()).run());
         tokio::spawn(super::placement::probe::measure_regularly(peers.clone()));
         let (own, changer) = (local_member(&options), membership.clone());

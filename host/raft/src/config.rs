@@ -28,6 +28,8 @@ const BACKOFF: &str = "50ms 100ms ...100ms";
 pub struct RaftOptions {
     pub own: LocalIdentity,
     pub name: String,
+    /// The peer URLs of this member's flags. The membership decides where peers connect.
+    pub advertised_peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
     pub placement: Placement,
     /// The members of a new cluster, including this one: ID -> name and peer URLs. Must be the same

@@ -53,6 +53,8 @@ pub struct RaftChannels {
 
 /// A request ID has the handle's number in its top byte and the waiter's number in the rest.
 const HANDLE_SHIFT: u32 = 56;
+/// An entry that takes longer than this to apply delays the timeouts of proposals.
+const LONG_ENTRY: Duration = Duration::from_millis(500);
 
 impl<R: Send + 'static> RaftHandle<R> {
     fn new(number: u64, channels: RaftChannels) -> Self {
@@ -278,6 +280,24 @@ impl<R: Send + 'static> RaftHandle<R> {
             // A waiter that is registered during the sleep has a later deadline than this.
             tokio::time::sleep_until(next.unwrap_or(now + self.channels.request_timeout).into())
                 .await;
+            self.wait_for_long_entry().await;
+        }
+    }
+
+    /// One entry, such as a delete of millions of keys, can take longer than the request timeout. Its
+    /// client must not be told of a timeout while this member is applying that entry.
+    async fn wait_for_long_entry(&self) {
+        let MemberStatus { indices, service, .. } = &*self.channels.status;
+        let (next, mut is_long) = (indices.applied() + 1, false);
+        while indices.committed() >= next
+            && service.serving().wants_clients()
+            && tokio::time::timeout(LONG_ENTRY, indices.wait_applied(next)).await.is_err()
+        {
+            is_long = true;
+        }
+        if is_long {
+            // Its result, and those of the entries behind it, are on their way.
+            tokio::time::sleep(LONG_ENTRY).await;
         }
     }
 }

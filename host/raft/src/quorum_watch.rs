@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::future::join_all;
+use instar_config::Url;
 use proto::instar::v1::ServingState;
 
 use super::awaited::{Absent, Awaited};
@@ -35,6 +36,10 @@ const HTTP2_ADVICE: &str = "If a proxy is between the members, configure it to p
     through. If etcd runs at that URL, start Instar in its place";
 const UNREACHED_ADVICE: &str = "If this member has moved, run `instarctl member update` with its new \
     peer URLs, through another member. Otherwise check that the others can resolve and connect to those URLs";
+const MOVED_ADVICE: &str = "This member's address has changed: the cluster expects it at other URLs than \
+    its --initial-advertise-peer-urls. Restart the members at their old peer URLs, and move one at a time \
+    with `instarctl member update`. If the old addresses are gone, stop all members, start the one with the \
+    highest index once with --force-new-cluster, and add the others with empty data directories";
 /// How many surveys in a row must find no quorum. Members that start together miss the first.
 const SURVEYS_BEFORE_REPORT: u32 = 2;
 /// For how many election timeouts a member waits for a leader to connect. The leader's lookups may take
@@ -49,7 +54,9 @@ enum Verdict {
 }
 
 /// Runs on the Raft runtime until it stops. A member that `can_rejoin` gives up if it has no peer to ask.
-pub async fn watch_quorum(peers: Arc<Peers>, can_rejoin: bool) {
+/// `advertised` are the peer URLs of this member's flags.
+pub async fn watch_quorum(peers: Arc<Peers>, can_rejoin: bool, advertised: Vec<String>) {
+    let advertised = Url::parse_valid(&advertised);
     let status = peers.status();
     let mut ticks = tokio::time::interval(peers.election_timeout());
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -65,6 +72,14 @@ pub async fn watch_quorum(peers: Arc<Peers>, can_rejoin: bool) {
         let mut verdict = Verdict::HasQuorum;
         if !has_leader {
             verdict = judge(membership.membership(), &survey(&peers).await);
+        }
+        if let Verdict::Waits(Awaited { advice, .. }) = &mut verdict
+            && *advice == QUORUM_ADVICE
+            && !advertised.is_empty()
+            && let Some(own) = membership.get_node(&peers.own_id())
+            && !Url::same_places(&Url::parse_valid(&own.attributes().peer_urls), &advertised)
+        {
+            *advice = MOVED_ADVICE;
         }
         if has_leader || verdict != Verdict::HasQuorum {
             unreached_since = Instant::now();

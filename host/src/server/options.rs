@@ -75,6 +75,7 @@ pub(super) fn node_options(
         .collect();
     let election_timeout_ms = u64::from(config.election_timeout_ms);
     let raft = RaftOptions {
+        advertised_peer_urls: urls(&config.advertise_peer_urls),
         own: local_identity(data),
         name: config.name.clone(),
         client_urls: urls(&config.advertise_client_urls),

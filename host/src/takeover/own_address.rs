@@ -128,7 +128,7 @@ pub async fn predict(
     }
     // A host may be unable to reach its own public address.
     let urls = own.join(",");
-    tracing::warn!(%urls, "this host cannot reach the member's peer URL; check that the other \
+    tracing::warn!(%urls, impact = "connections may fail", "this host cannot reach the member's peer URL; check that the other \
         members can reach it");
     Ok(())
 }

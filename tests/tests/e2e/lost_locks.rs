@@ -28,14 +28,19 @@ pub const CASES: &[Case] = &tests::cases![
     lost_locks::frozen_leader_is_no_loss,
     lost_locks::frozen_leader_of_etcd_is_no_loss: slow,
     lost_locks::command_keeps_the_terminal,
+    lost_locks::command_ends_with_its_holder,
+    lost_locks::waiter_outlasts_an_outage_and_a_compaction,
+    lost_locks::job_runs_once_within_its_minimum_time,
 ];
 
 const LOCK_LOST: i32 = 122;
+const LOCK_HELD: i32 = 123;
 /// Only detects a hang.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Starts every script. The command gets no stdin, so it opens that of `instarctl`, on which its
-/// processes wait until the test closes it.
-const OPEN_INPUT: &str = "exec 3</proc/$PPID/fd/0";
+/// processes wait until the test closes it. The guard between the two has a socket there.
+const OPEN_INPUT: &str =
+    "p=$PPID; [ -S /proc/$p/fd/0 ] && read _ _ _ p _ </proc/$p/stat; exec 3</proc/$p/fd/0";
 const WAITS: &str = "echo $ETCD_LOCK_KEY; cat <&3; exit 7";
 
 /// An `instarctl` that holds a lock or leads an election.
@@ -91,6 +96,11 @@ impl Holder {
     }
 }
 
+fn children(id: u32) -> Result<Vec<u32>> {
+    let listed = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children"))?;
+    listed.split_whitespace().map(|child| Ok(child.parse()?)).collect()
+}
+
 async fn rest(lines: &mut Lines<impl AsyncBufRead + Unpin>) -> Result<String> {
     let mut text = String::new();
     while let Some(line) = lines.next_line().await? {
@@ -121,30 +131,34 @@ async fn report_losses(program: Program, ctx: &TestContext) -> Result<Verdict> {
     let lost = r#"lost the lock "door": its "#;
 
     // With this TTL no renewal is due, so only the watch can notice.
-    let mut holder = Holder::start(&app, "lock door --ttl=900", Some(WAITS)).await?;
+    let mut holder =
+        Holder::start(&app, "lock door --ttl=900 --stop-on-loss=false", Some(WAITS)).await?;
     holder.revoke(&root).await?;
     holder.expect_warning(lost).await?;
     holder.end_command();
     let output = holder.exit().await?;
     ensure!(output.code == Some(7) && output.stderr == "Error: exit status 7\n", "{output:?}");
 
-    let mut holder = Holder::start(&app, "lock door --ttl=900", None).await?;
+    let mut holder = Holder::start(&app, "lock door --ttl=900 --stop-on-loss=false", None).await?;
     root.succeeds(&["del", &holder.key]).await?;
     holder.expect_warning(lost).await?;
     holder.signal(Signal::SIGINT)?;
     ensure!(holder.exit().await?.succeeded());
 
-    let holder = Holder::start(&app, "lock door --ttl=900 --stop-on-loss", None).await?;
+    let holder = Holder::start(&app, "lock door --ttl=900", None).await?;
     holder.revoke(&root).await?;
     let output = holder.exit().await?;
     ensure!(output.code == Some(LOCK_LOST) && output.stderr.contains(lost), "{output:?}");
 
-    let mut leader = Holder::start(&app, "elect door me", None).await?;
+    let leader = Holder::start(&app, "elect door me", None).await?;
     root.succeeds(&["del", &leader.key]).await?;
-    leader.expect_warning(r#"lost the leadership of "door": its key was deleted"#).await?;
+    let output = leader.exit().await?;
+    let has_reason =
+        output.stderr.contains(r#"lost the leadership of "door": its key was deleted"#);
+    ensure!(output.code == Some(LOCK_LOST) && has_reason, "{output:?}");
 
     // A watch cannot resume at a compacted revision, nor with a token from before the restart.
-    let holder = Holder::start(&app, "lock door --ttl=900 --stop-on-loss", Some(WAITS)).await?;
+    let holder = Holder::start(&app, "lock door --ttl=900", Some(WAITS)).await?;
     holder.signal(Signal::SIGSTOP)?;
     cluster.members[0].kill();
     cluster.members[0].start().await?;
@@ -160,7 +174,7 @@ async fn report_losses(program: Program, ctx: &TestContext) -> Result<Verdict> {
 async fn loss_stops_every_process_of_the_command(ctx: TestContext) -> Result<Verdict> {
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
-    let lock = "lock door --ttl=900 --stop-on-loss";
+    let lock = "lock door --ttl=900";
     // A daemon without a parent, a child that ignores SIGTERM, and a script that handles it.
     let script = "trap 'echo terminated; exit' TERM; (setsid cat <&3 &); \
                   (trap '' TERM; echo $ETCD_LOCK_KEY; cat <&3) & wait";
@@ -174,11 +188,9 @@ async fn loss_stops_every_process_of_the_command(ctx: TestContext) -> Result<Ver
     let script = format!("(true &); (true &); {WAITS}");
     let mut holder = Holder::start(&ctl, lock, Some(&script)).await?;
     let id = holder.child.id().context("instarctl has exited")?;
-    until("only the command is a child of instarctl", async || {
-        let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children"))?;
-        Ok(children.split_whitespace().count() == 1)
-    })
-    .await?;
+    let guard = children(id)?[0];
+    until("only the command is a child of the guard", async || Ok(children(guard)?.len() == 1))
+        .await?;
     holder.end_command();
     let output = holder.exit().await?;
     ensure!(output.code == Some(7) && output.stderr == "Error: exit status 7\n", "{output:?}");
@@ -189,17 +201,23 @@ async fn loss_stops_every_process_of_the_command(ctx: TestContext) -> Result<Ver
 async fn frozen_or_cut_off_holder_stops_its_command(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let (ctl, client) = (Ctl::instarctl()?.of(&cluster.members[0]), cluster.client(0));
-    let frozen = Holder::start(&ctl, "lock a --ttl=3 --stop-on-loss", Some(WAITS)).await?;
+    let frozen = Holder::start(&ctl, "lock a --ttl=3", Some(WAITS)).await?;
     frozen.signal(Signal::SIGSTOP)?;
     until("the lease expires", async || Ok(client.get(&frozen.key).await?.count == 0)).await?;
+    let id = frozen.child.id().context("instarctl has exited")?;
+    let is_running = |guard: &u32| children(*guard).is_ok_and(|it| !it.is_empty());
+    until("the command ends while its holder is frozen", async || {
+        Ok(!children(id)?.iter().any(is_running))
+    })
+    .await?;
     frozen.signal(Signal::SIGCONT)?;
     let output = frozen.exit().await?;
     ensure!(output.code == Some(LOCK_LOST), "{output:?}");
 
-    let cut_off = Holder::start(&ctl, "lock b --ttl=3 --stop-on-loss", Some(WAITS)).await?;
+    let cut_off = Holder::start(&ctl, "lock b --ttl=3", Some(WAITS)).await?;
     cluster.members[0].pause()?;
     let output = cut_off.exit().await?;
-    let has_reason = output.stderr.contains("no renewal was confirmed for 3 s");
+    let has_reason = output.stderr.contains("no renewal was confirmed in time");
     ensure!(output.code == Some(LOCK_LOST) && has_reason, "{output:?}");
     Ok(Verdict::Passed)
 }
@@ -222,7 +240,7 @@ async fn freeze_leader(program: Program, ctx: &TestContext) -> Result<Verdict> {
     // The second endpoint opens later, so that the holder starts on the leader.
     let second = format!("127.0.0.1:{}", free_port());
     let ctl = Ctl::instarctl()?.at(&format!("{},{second}", cluster.members[leader].address));
-    let mut holder = Holder::start(&ctl, "lock door --stop-on-loss", Some(WAITS)).await?;
+    let mut holder = Holder::start(&ctl, "lock door", Some(WAITS)).await?;
     let _proxy = Proxy::start_at(second.parse()?, &cluster.members[follower].address)?;
     cluster.members[leader].pause()?;
 
@@ -244,7 +262,7 @@ async fn command_keeps_the_terminal(ctx: TestContext) -> Result<Verdict> {
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let mut terminal = Terminal::open("", &ctx.directory).await?;
     let (program, address) = (instarctl()?, &cluster.members[0].address);
-    let lock = format!("{} --endpoints={address} lock door --stop-on-loss", program.display());
+    let lock = format!("{} --endpoints={address} lock door", program.display());
     let script = "echo name?; read name </dev/tty; echo hello $name; exec cat /dev/tty";
     terminal.enter(&format!("{lock} -- sh -c '{script}'")).await?;
     terminal.read_until(TIMEOUT, |text, _| text.contains("name?")).await?;
@@ -254,5 +272,84 @@ async fn command_keeps_the_terminal(ctx: TestContext) -> Result<Verdict> {
     let (text, exit) = terminal.read_until(TIMEOUT, |_, exit| exit.is_some()).await?;
     ensure!(exit == Some(255) && text.contains("Error: signal: interrupt"), "{exit:?}: {text}");
     ensure!(cluster.client(0).range(prefix("door/")).await?.count == 0, "the lock is still held");
+    Ok(Verdict::Passed)
+}
+
+async fn command_ends_with_its_holder(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    let (ctl, client) = (Ctl::instarctl()?.of(&cluster.members[0]), cluster.client(0));
+    let script = "trap 'echo reloaded' HUP; (setsid cat <&3 &); echo $ETCD_LOCK_KEY; \
+                  cat <&3 & wait; wait";
+    // The shell dies of the signal, and its children must not outlive the lock.
+    let mut holder = Holder::start(&ctl, "lock a --ttl=900", Some(script)).await?;
+    holder.signal(Signal::SIGHUP)?;
+    ensure!(next_lines(&mut holder.stdout, 1).await? == ["reloaded"]);
+    holder.signal(Signal::SIGTERM)?;
+    let output = holder.exit().await?;
+    ensure!(output.stderr == "Error: signal: terminated\n", "{output:?}");
+    ensure!(client.range(prefix("a/")).await?.count == 0, "the lock is still held");
+
+    let holder = Holder::start(&ctl, "lock b --ttl=900", Some(script)).await?;
+    holder.signal(Signal::SIGKILL)?;
+    holder.exit().await?;
+    ensure!(client.range(prefix("b/")).await?.count == 1, "the lock has ended first");
+
+    let holder = Holder::start(&ctl, "lock c --ttl=900", Some(script)).await?;
+    let guard = children(holder.child.id().context("instarctl has exited")?)?[0];
+    kill(Pid::from_raw(guard.try_into()?), Signal::SIGKILL)?;
+    ensure!(holder.exit().await?.code == Some(LOCK_LOST));
+    Ok(Verdict::Passed)
+}
+
+async fn waiter_outlasts_an_outage_and_a_compaction(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    let (ctl, client) = (Ctl::instarctl()?.of(&cluster.members[0]), cluster.client(0));
+    let holder = Holder::start(&ctl, "lock door --ttl=900", None).await?;
+    let queue_has = async |count| {
+        until("the queue changes", async || Ok(client.range(prefix("door/")).await?.count == count))
+            .await
+    };
+    let waiters = [2, 900].map(|ttl| ctl.spawn(&format!("lock door --ttl={ttl} -- echo ran")));
+    let waiters = waiters.into_iter().collect::<Result<Vec<_>>>()?;
+    queue_has(3).await?;
+    let signal_waiters = |signal| {
+        waiters.iter().try_for_each(|waiter| {
+            let id = waiter.id().context("a waiter has exited")?;
+            anyhow::Ok(kill(Pid::from_raw(id.try_into()?), signal)?)
+        })
+    };
+    // One waiter loses its lease, and the other the revision of its watch.
+    signal_waiters(Signal::SIGSTOP)?;
+    queue_has(2).await?;
+    cluster.members[0].kill();
+    cluster.members[0].start().await?;
+    ctl.succeeds("put other value").await?;
+    let revision = &ctl.json("put other value -w json").await?["header"]["revision"];
+    ctl.succeeds(&format!("compact {revision} --physical")).await?;
+    signal_waiters(Signal::SIGCONT)?;
+    queue_has(3).await?;
+    holder.signal(Signal::SIGINT)?;
+    for waiter in waiters {
+        let output = tokio::time::timeout(TIMEOUT, waiter.wait_with_output()).await??;
+        ensure!(output.status.success() && output.stdout == b"ran\n", "{output:?}");
+    }
+    Ok(Verdict::Passed)
+}
+
+async fn job_runs_once_within_its_minimum_time(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    let (ctl, client) = (Ctl::instarctl()?.of(&cluster.members[0]), cluster.client(0));
+    let job = || ctl.run("lock job --wait=0s --hold-at-least=1h -- echo ran");
+    let outputs = futures_util::future::try_join_all([job(), job(), job()]).await?;
+    let mut results = Vec::from_iter(outputs.iter().map(|it| (it.code, &*it.stdout)));
+    results.sort_unstable();
+    ensure!(
+        results == [(Some(0), "ran\n"), (Some(LOCK_HELD), ""), (Some(LOCK_HELD), "")],
+        "{outputs:?}"
+    );
+    let late = ctl.run("lock job --wait=200ms -- echo ran").await?;
+    ensure!(late.code == Some(LOCK_HELD) && late.stdout.is_empty(), "{late:?}");
+    let held = client.range(prefix("job/")).await?.kvs;
+    ensure!(held.len() == 1 && client.time_to_live(held[0].lease).await?.ttl > 3_000, "{held:?}");
     Ok(Verdict::Passed)
 }

@@ -70,6 +70,7 @@ mod raw;
 mod recovery;
 mod releases;
 mod restore;
+mod safe_commands;
 mod safeguards;
 mod shadow_runs;
 mod sites;
@@ -187,7 +188,9 @@ const CASES: &[Case] = &tests::cases![
     migration::used_copy_is_never_overwritten,
     migration::used_copy_loses_its_dead_locks: slow,
     migration::last_step_ends_while_leases_expire,
-    migration::modules_and_mounts_are_refused_at_the_start: slow,
+    migration::modules_stay_behind_only_with_consent: slow,
+    migration::late_transaction_has_no_effect_after_a_promotion,
+    migration::early_interrupt_is_a_failure,
     migration::standby_is_monitored_and_outlives_its_command: slow,
     migration::etcd_3_4_is_migrated: slow,
     migration::etcd_3_4_is_migrated_with_its_users: slow,
@@ -404,6 +407,7 @@ fn main() -> ExitCode {
         diagnosis::CASES,
         lost_disks::CASES,
         lost_locks::CASES,
+        safe_commands::CASES,
         machines::DEPLOY_CASES,
         live_queries::CASES,
         module_calls::CASES,

@@ -30,12 +30,13 @@ pub use etcd_3_4::{
 };
 pub use live::live_cluster_is_migrated;
 pub use operation::{
-    last_step_ends_while_leases_expire, modules_and_mounts_are_refused_at_the_start,
-    standby_is_monitored_and_outlives_its_command,
+    early_interrupt_is_a_failure, last_step_ends_while_leases_expire,
+    modules_stay_behind_only_with_consent, standby_is_monitored_and_outlives_its_command,
 };
 pub use promotion::{
-    only_an_incomplete_standby_skips_revisions, promotion_is_final_and_not_inherited,
-    used_copy_is_never_overwritten, used_copy_loses_its_dead_locks,
+    late_transaction_has_no_effect_after_a_promotion, only_an_incomplete_standby_skips_revisions,
+    promotion_is_final_and_not_inherited, used_copy_is_never_overwritten,
+    used_copy_loses_its_dead_locks,
 };
 pub use standby::{etcd_is_a_standby_of_instar, instar_is_a_standby_of_etcd};
 

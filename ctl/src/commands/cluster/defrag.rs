@@ -8,6 +8,7 @@ use super::endpoint;
 use crate::command_line::Invocation;
 use crate::commands::offline::data_directory;
 use crate::commands::rpc;
+use crate::commands::support::long_operation::{self, Needs};
 use crate::failure::{self, Failure};
 use crate::go;
 use crate::output::line;
@@ -24,7 +25,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         let started = Instant::now();
         let request = async {
             let client = endpoint::connect(&invocation, &settings, &address).await?;
-            rpc!(client, Never, maintenance.defragment(pb::DefragmentRequest {}))
+            let request =
+                async { rpc!(client, Never, maintenance.defragment(pb::DefragmentRequest {})) };
+            long_operation::wait(&invocation, &client, Needs::OneMember, request).await
         };
         let result = request.await;
         let took = go::duration(started.elapsed());

@@ -9,6 +9,7 @@ use super::alarm;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::commands::rpc;
+use crate::commands::support::long_operation::{self, Needs};
 use crate::failure::{self, Cause, Failure};
 use crate::output::{Health, Reply};
 use crate::settings::Settings;
@@ -109,7 +110,9 @@ pub async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {
     for endpoint in endpoints(&invocation, &settings).await? {
         let queried = async {
             let client = connect(&invocation, &settings, &endpoint).await?;
-            rpc!(client, Read, maintenance.hash_kv(pb::HashKvRequest { revision }))
+            let request =
+                async { rpc!(client, Read, maintenance.hash_kv(pb::HashKvRequest { revision })) };
+            long_operation::wait(&invocation, &client, Needs::OneMember, request).await
         };
         match queried.await {
             Ok(hash) => hashes.push((endpoint, hash)),

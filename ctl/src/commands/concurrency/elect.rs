@@ -1,10 +1,11 @@
 //! `elect`.
 
-use super::session::{Loss, Session, observe, warn};
+use super::queue::observe;
+use super::session::{Candidate, Session};
 use crate::command_line::Invocation;
 use crate::commands::connect_without_deadline;
-use crate::commands::support::interrupts::interrupted;
-use crate::failure::Failure;
+use crate::commands::support::interrupts::{Interrupts, interrupted};
+use crate::failure::{self, Failure};
 use crate::go;
 use crate::output::Reply;
 
@@ -32,15 +33,23 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             signal = interrupted() => signal,
         };
     };
-    let session = Session::new(client, SESSION_TTL_SECONDS).await?;
-    let mut entry = session.enqueue(name, proposal).await?;
-    let expired = || Failure::error("elect: session expired");
-    session.acquire(name, &mut entry, expired()).await?;
-    output.print(&Reply::Get(session.get(entry.key.clone()).await?))?;
-    let on_loss = |loss: &Loss| {
-        let name = go::quote(name.as_bytes());
-        warn(&format!("lost the leadership of {name}: {loss}. Another candidate may lead now."));
-        Ok(())
+    let mut interrupts = Interrupts::install()?;
+    let candidate = Candidate {
+        name,
+        value: proposal,
+        ttl: SESSION_TTL_SECONDS,
+        wait: None,
+        stops_on_loss: true,
+        expired: "elect: session expired",
     };
-    session.hold(&entry, expired(), on_loss).await
+    let session = Session::acquire(&client, candidate, interrupts.next()).await?;
+    output.print(&Reply::Get(session.read().await?))?;
+    tokio::select! {
+        () = interrupts.next() => session.leave().await.map(drop),
+        loss = session.lost() => {
+            let name = go::quote(name.as_bytes());
+            let message = format!("lost the leadership of {name}: {loss}");
+            Err(Failure::new(failure::LOCK_LOST, message))
+        }
+    }
 }

@@ -1,5 +1,9 @@
 //! Concurrency commands: `lock` and `elect`.
 
 pub mod elect;
+pub mod guard;
 pub mod lock;
-pub mod session;
+mod process_tree;
+mod queue;
+mod session;
+mod signals;

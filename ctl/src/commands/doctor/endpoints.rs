@@ -1,5 +1,6 @@
 //! Queries each of the given endpoints, and explains why one cannot be used.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::ports::{self, Port};
 use super::report::Problem;
 use super::servers::Servers;
 use super::waiting::{self, Waiting};
-use super::{clock, disk_space, finding, memory, take_over};
+use super::{certificates, clock, disk_space, finding, memory, take_over};
 use crate::client::Client;
 use crate::commands::cluster::endpoint;
 use crate::commands::rpc;
@@ -59,15 +60,9 @@ pub async fn ask<'a>(servers: Servers<'_>, address: &'a str) -> Endpoint<'a> {
     Endpoint { address, waiting, answer }
 }
 
-/// Checks the clock and the free disk space of an endpoint that responds.
+/// Checks the clock, the disk, the memory and the certificates of an endpoint that responds.
 pub async fn check_host(settings: &Settings, address: &str) -> Vec<Finding> {
-    let get = async |path| {
-        let response = http_client::get(settings, address, path);
-        match tokio::time::timeout(PROBE_TIMEOUT, response).await {
-            Ok(response) => response.map_err(|error| go::io_error(&error)),
-            Err(_) => Err("timed out".to_owned()),
-        }
-    };
+    let get = async |path| get(settings, address, path).await;
     let version = get("/version").await;
     let subject = format!("the clock of {address}");
     let clock = match version.map(|response| clock::compare(response.headers())) {
@@ -78,12 +73,61 @@ pub async fn check_host(settings: &Settings, address: &str) -> Vec<Finding> {
     let subject = format!("the free disk space of {address}");
     let metrics = get("/metrics").await;
     let memory = metrics.as_ref().ok().and_then(|it| memory::of_member(address, it.body()));
+    let now = chrono::Utc::now().timestamp();
+    let certificates =
+        metrics.iter().flat_map(|it| certificates::of_member(address, it.body(), now));
+    let certificates = Vec::from_iter(certificates);
     let space = match metrics.map(|it| disk_space::of_member(address, it.body())) {
         Ok(Some(finding)) => finding,
         Ok(None) => not_checked(&subject, "its metrics do not report it"),
         Err(why) => not_checked(&subject, why),
     };
-    [clock, space].into_iter().chain(memory).collect()
+    [clock, space].into_iter().chain(memory).chain(certificates).collect()
+}
+
+async fn get(
+    settings: &Settings,
+    address: &str,
+    path: &'static str,
+) -> Result<hyper::Response<String>, String> {
+    match tokio::time::timeout(PROBE_TIMEOUT, http_client::get(settings, address, path)).await {
+        Ok(response) => response.map_err(|error| go::io_error(&error)),
+        Err(_) => Err("timed out".to_owned()),
+    }
+}
+
+/// Finds different servers that have one member ID. Two addresses of one server are no fault: they
+/// give the same description of that member, and the same start time.
+pub async fn shared_member_ids(settings: &Settings, endpoints: &[Endpoint<'_>]) -> Vec<Finding> {
+    let mut by_id: BTreeMap<u64, Vec<(&str, Option<&pb::Member>)>> = BTreeMap::new();
+    for Endpoint { address, answer, .. } in endpoints {
+        let Ok(Answer { status, members, .. }) = answer else { continue };
+        let id = status.header.unwrap_or_default().member_id;
+        // A member that forwards to etcd returns the status of another.
+        let servers = by_id.entry(id).or_default();
+        if member_at(address, members).await.is_none_or(|member| member.id == id) {
+            servers.push((address, members.iter().find(|member| member.id == id)));
+        }
+    }
+    let mut found = Vec::new();
+    for (id, servers) in by_id.into_iter().filter(|(_, servers)| servers.len() > 1) {
+        let mut starts = BTreeSet::new();
+        for (address, _) in &servers {
+            let metrics = get(settings, address, "/metrics").await;
+            let mut lines = metrics.iter().flat_map(|it| it.body().lines());
+            let start = lines.find(|line| line.starts_with("process_start_time_seconds "));
+            starts.extend(start.map(str::to_owned));
+        }
+        if starts.len() > 1 || servers.iter().any(|(_, member)| *member != servers[0].1) {
+            let addresses = Vec::from_iter(servers.iter().map(|it| it.0)).join(", ");
+            found.push(Finding::Problem(
+                format!("{addresses} are different servers with one member ID, {id:x}, and do not share their data"),
+                "each was first started alone, or from a copy of one directory. Keep the server whose \
+                 data you want, and add the others to it as new members, with empty data directories",
+            ));
+        }
+    }
+    found
 }
 
 /// Says why an endpoint has failed a request. Adds what it finds about this host to `host`.

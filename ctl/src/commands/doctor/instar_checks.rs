@@ -34,7 +34,10 @@ pub async fn check(clients: &[&Client], timeout: Duration) -> Vec<Finding> {
         let mut service = client.module(connection);
         async move { if_served(service.list(pb::ListModulesRequest {}).await) }
     });
-    instar_doctor::components(status, machines.await, modules.await)
+    let modules = modules.await;
+    let listed = modules.iter().flatten().flat_map(|it| &it.modules);
+    let mistakes = Vec::from_iter(listed.flat_map(super::prefixes::check));
+    instar_doctor::components(status, machines.await, modules).into_iter().chain(mistakes).collect()
 }
 
 async fn upgrade_status(

@@ -64,11 +64,20 @@ async fn causes(
     if statuses.iter().any(|status| instar_doctor::lacks_space(status)) {
         let request = pb::SizesRequest { limit: 1, ..Default::default() };
         let sizes = tokio::time::timeout(SCAN_TIMEOUT, top::measure(client, request, drop));
+        let has_retention = has_retention(client, timeout).await;
         found.push(match sizes.await {
-            Ok(Ok((sizes, modules))) => instar_doctor::space(&sizes, &modules),
+            Ok(Ok((sizes, modules))) => instar_doctor::space(&sizes, &modules, has_retention),
             Ok(Err(why)) => failed("what takes the space", why),
             Err(_) => not_checked("what takes the space", "it takes long: run `top --by size`"),
         });
     }
     found
+}
+
+/// Whether a member reports that it compacts automatically. Another check reports a failed request.
+async fn has_retention(client: &Client, timeout: Duration) -> bool {
+    client.restart_timeout(timeout);
+    let status = rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {}));
+    let members = status.into_iter().flat_map(|status| status.members);
+    members.filter_map(|it| it.start_flags?.retention).any(|it| it != pb::Retention::default())
 }

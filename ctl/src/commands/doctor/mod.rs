@@ -4,6 +4,7 @@
 //! is reported once: an endpoint that fails is not reported again as a member, and a lost quorum is
 //! one problem, not one per missing member.
 
+mod certificates;
 mod clock;
 mod disk_space;
 mod endpoints;
@@ -14,6 +15,7 @@ mod lag;
 mod load_checks;
 mod memory;
 mod ports;
+mod prefixes;
 mod report;
 pub mod servers;
 pub mod take_over;
@@ -55,6 +57,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let round_trips = view.round_trips.as_ref().unwrap_or(&unmeasured);
     found.extend(instar_doctor::members(&view.cluster, round_trips, &view.tried));
     found.extend(instar_doctor::disagreements(&statuses));
+    found.extend(endpoints::shared_member_ids(&settings, &endpoints).await);
     found.extend(best.and_then(|answer| instar_doctor::even_voters(&answer.members)));
     found.extend(view.reachable());
     if view.round_trips.is_some() {

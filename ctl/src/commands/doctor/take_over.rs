@@ -40,7 +40,11 @@ const FIX_FORWARDING: &str = "that member's log says why. If etcd has lost its q
 pub enum Caller {
     Doctor,
     /// It runs the server's checks itself, and estimates the pause in its summary.
-    Rehearsal,
+    Rehearsal {
+        /// Whether clients may log in by certificate, and the user has not said that they can do
+        /// without a forwarding member.
+        has_certificate_users: bool,
+    },
 }
 
 /// An endpoint that has responded. A member that forwards returns the status of another.
@@ -107,7 +111,14 @@ pub async fn check(
         let uses_tls = urls.any(|url| servers.settings.is_secure(url));
         client.restart_timeout(servers.invocation.duration("command-timeout"));
         let is_enabled = has_authentication(client).await;
-        found.extend(authentication(is_enabled, uses_tls));
+        if is_enabled == Ok(true) && caller == (Caller::Rehearsal { has_certificate_users: true }) {
+            found.push(Finding::Problem(
+                "take-over: clients that log in only by certificate fail at a member that forwards to etcd".to_owned(),
+                "give such clients the endpoints of all members, or a password, or replace the members \
+                 in quick succession; then pass --allow-certificate-users",
+            ));
+        }
+        found.extend(authentication(is_enabled, uses_tls && caller == Caller::Doctor));
     }
     let in_use = statuses.iter().map(|status| status.db_size_in_use).max().unwrap_or(0);
     let in_use = u64::try_from(in_use).unwrap_or(0);

@@ -131,7 +131,7 @@ async fn compare(mut invocation: Invocation) -> Result<u64, Failure> {
             ));
         }
         new.origin += &format!(" on {}", printable(endpoints.as_bytes()));
-        let settings = destination_settings(&mut invocation, &endpoints)?.for_list(&endpoints);
+        let settings = destination_settings(&invocation, settings.for_list(&endpoints))?;
         other = Some(connect(&invocation, &settings).await?);
     }
     let needs_own = old.file.is_none() || new.file.is_none() && other.is_none();

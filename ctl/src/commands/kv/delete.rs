@@ -7,6 +7,7 @@ use proto::etcdserverpb as pb;
 use super::get::{TOO_MANY, exclusive, range};
 use crate::command_line::Invocation;
 use crate::command_line::bytes::to_bytes;
+use crate::commands::support::long_operation::{self, Needs};
 use crate::commands::support::paged_delete::delete_in_pages;
 use crate::commands::{connect, rpc};
 use crate::failure::Failure;
@@ -23,7 +24,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     exclusive(is_paged && request.prev_kv, "--paged", "--prev-kv")?;
     let (client, output) = connect(&mut invocation).await?;
     if !is_paged {
-        return output.print(&Reply::Delete(rpc!(client, Never, kv.delete_range(request))?));
+        let request = async { rpc!(client, Never, kv.delete_range(request)) };
+        let response = long_operation::wait(&invocation, &client, Needs::Leader, request).await?;
+        return output.print(&Reply::Delete(response));
     }
     let mut done = pb::DeleteRangeResponse::default();
     match delete_in_pages(&client, request, invocation.duration("command-timeout"), &mut done).await

@@ -58,6 +58,7 @@ pub fn request(invocation: &Invocation) -> Result<pb::RangeRequest, Failure> {
             "get command needs one argument as key and an optional argument as range_end",
         ));
     };
+    at_most_two(args)?;
     exclusive(prefix && from_key, "--prefix", "--from-key")?;
     let keys_only = invocation.flag("keys-only");
     let count_only = invocation.flag("count-only");
@@ -93,6 +94,15 @@ pub fn request(invocation: &Invocation) -> Result<pb::RangeRequest, Failure> {
 
 pub const TOO_MANY: &str =
     "too many arguments, only accept one argument when `--prefix` or `--from-key` is set";
+
+/// etcdctl drops further arguments, and so stores or reads something else than was asked.
+pub fn at_most_two(args: &[String]) -> Result<(), Failure> {
+    if args.len() <= 2 {
+        return Ok(());
+    }
+    Err(Failure::arguments(format!("expected at most 2 arguments, and got {}", args.len()))
+        .with_hint("put a key or a value that has spaces in quotes"))
+}
 
 pub fn exclusive(both: bool, one: &str, other: &str) -> Result<(), Failure> {
     if both {

@@ -13,14 +13,17 @@ use crate::go;
 use crate::output::Reply;
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
-    let request = request(&invocation)?;
+    let request = request(&invocation, from_standard_input)?;
     let (client, output) = connect(&mut invocation).await?;
     let response = rpc!(client, Never, kv.put(request))?;
     output.print(&Reply::Put(response))
 }
 
-/// Builds the request from the arguments and flags. Also used by `txn`.
-pub fn request(invocation: &Invocation) -> Result<pb::PutRequest, Failure> {
+/// Builds the request from the arguments and flags. `input` gives a value that they lack.
+pub fn request(
+    invocation: &Invocation,
+    input: fn() -> Option<Bytes>,
+) -> Result<pb::PutRequest, Failure> {
     let missing = "put command needs 1 argument and input from stdin or 2 arguments";
     let ignore_value = invocation.flag("ignore-value");
     let args = &invocation.arguments;
@@ -29,10 +32,11 @@ pub fn request(invocation: &Invocation) -> Result<pb::PutRequest, Failure> {
         let message = "put command needs only 1 argument when 'ignore-value' is set";
         return Err(Failure::arguments(message));
     }
+    super::get::at_most_two(args)?;
     let value = match args.get(1) {
         _ if ignore_value => Bytes::new(),
         Some(value) => to_bytes(value),
-        None => from_standard_input().ok_or_else(|| Failure::arguments(missing))?,
+        None => input().ok_or_else(|| Failure::arguments(missing))?,
     };
     let lease = go::parse_signed(&invocation.text("lease"), 16)
         .map_err(|why| Failure::arguments(format!("bad lease ID ({why}), expecting ID in Hex")))?;

@@ -1,7 +1,9 @@
 //! `txn`: reads comparisons, success requests and failure requests from stdin. An empty line ends
 //! each part.
+//!
+//! Invariant: every word of the input is part of the transaction, or nothing is sent.
 
-use std::io::BufRead;
+use std::io::{BufRead, IsTerminal as _};
 
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
@@ -17,43 +19,91 @@ use crate::failure::{self, Failure};
 use crate::go;
 use crate::output::{Reply, line};
 
+const THREE_PARTS: &str = "expected three parts, each ended by an empty line: comparisons, success \
+    requests and failure requests";
+
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     if !invocation.arguments.is_empty() {
         return Err(Failure::arguments("txn command does not accept argument"));
     }
     let (client, output) = connect_without_deadline(&mut invocation).await?;
     let prompt = |text: &str| if invocation.flag("interactive") { line(text) } else { Ok(()) };
-    let mut input = std::io::stdin().lock();
+    let mut input = Input { lines: std::io::stdin().lock(), number: 0 };
     prompt("compares:")?;
-    let compare = read_block(&mut input, parse_compare)?;
+    let compare = input.part(parse_compare)?;
     prompt("success requests (get, put, del):")?;
-    let success = read_block(&mut input, parse_request)?;
+    let success = input.part(parse_request)?;
     prompt("failure requests (get, put, del):")?;
-    let failure = read_block(&mut input, parse_request)?;
+    let failure = input.part(parse_request)?;
+    // A person, or a program that acts as one, does not close the input.
+    if !invocation.flag("interactive") && !input.lines.is_terminal() {
+        input.expect_end()?;
+    }
     let request = pb::TxnRequest { compare, success, failure };
     let response = rpc!(client, Never, kv.txn(request))?;
     output.print(&Reply::Txn(response))
 }
 
-/// Reads lines until one is empty.
-fn read_block<T>(
-    input: &mut impl BufRead,
-    parse: impl Fn(&str) -> Result<T, Failure>,
-) -> Result<Vec<T>, Failure> {
-    let mut block = Vec::new();
-    loop {
-        let mut text = String::new();
-        input.read_line(&mut text)?;
-        if !text.ends_with('\n') {
-            return Err(Failure::new(failure::INVALID_INPUT, "EOF").with_hint(
-                "expected three parts, each ended by an empty line: comparisons, success \
-                 requests and failure requests",
-            ));
+struct Input<R> {
+    lines: R,
+    /// The number of the last line that was read.
+    number: usize,
+}
+
+impl<R: BufRead> Input<R> {
+    /// Reads lines until one is empty.
+    fn part<T>(&mut self, parse: impl Fn(&str) -> Result<T, Failure>) -> Result<Vec<T>, Failure> {
+        let mut part = Vec::new();
+        loop {
+            let text = self.line()?;
+            if !text.ends_with('\n') {
+                return Err(Failure::new(failure::INVALID_INPUT, "EOF").with_hint(THREE_PARTS));
+            }
+            match text.trim_ascii() {
+                "" => return Ok(part),
+                // etcdctl drops such a space, although it may be part of a key.
+                text if text != text.trim() => {
+                    return Err(self.refuse(
+                        "the line begins or ends with a space that is not ASCII: remove the space, \
+                         or put its word in quotes",
+                    ));
+                }
+                text => part.push(parse(text).map_err(|failure| self.locate(failure))?),
+            }
         }
-        match text.trim() {
-            "" => return Ok(block),
-            text => block.push(parse(text)?),
+    }
+
+    fn expect_end(&mut self) -> Result<(), Failure> {
+        while let text = self.line()?
+            && !text.is_empty()
+        {
+            if !text.trim().is_empty() {
+                return Err(self.refuse(&format!("text follows the transaction; {THREE_PARTS}")));
+            }
         }
+        Ok(())
+    }
+
+    /// Empty at the end of the input.
+    fn line(&mut self) -> Result<String, Failure> {
+        let mut bytes = Vec::new();
+        self.lines.read_until(b'\n', &mut bytes)?;
+        self.number += 1;
+        let text = str::from_utf8(&bytes).map_err(|_| {
+            self.refuse("the input is not UTF-8: convert it, or write a byte as \"\\xff\"")
+        })?;
+        Ok(text.strip_prefix('\u{feff}').filter(|_| self.number == 1).unwrap_or(text).to_owned())
+    }
+
+    fn refuse(&self, message: &str) -> Failure {
+        self.locate(Failure::new(failure::INVALID_INPUT, message))
+    }
+
+    /// The place is a hint, because etcdctl's messages have none.
+    fn locate(&self, failure: Failure) -> Failure {
+        let hint =
+            format!("line {} is invalid, so nothing was sent; {}", self.number, failure.hint);
+        failure.with_hint(hint.trim_end_matches("; "))
     }
 }
 
@@ -70,7 +120,7 @@ fn parse_request(text: &str) -> Result<pb::RequestOp, Failure> {
     };
     let request = match invocation.command.name {
         "get" => Request::RequestRange(get::request(&invocation)?),
-        "put" => Request::RequestPut(put::request(&invocation)?),
+        "put" => Request::RequestPut(put::request(&invocation, || None)?),
         _ => Request::RequestDeleteRange(delete::request(&invocation)?),
     };
     Ok(pb::RequestOp { request: Some(request) })
@@ -85,11 +135,14 @@ fn parse_compare(text: &str) -> Result<pb::Compare, Failure> {
         Failure::new(failure::INVALID_INPUT, format!("malformed comparison: {text}{why}"))
     };
     let (target, rest) = text.split_once('(').ok_or_else(|| malformed(String::new()))?;
-    let Some((key, operator, value)) = parts(rest) else {
+    let Some((key, operator, value, rest)) = parts(rest) else {
         let (key, operator) = partial_parts(rest);
         let key = go::quote(&key);
         return Err(malformed(format!("; got {target}({key}) {operator} \"\"")));
     };
+    if !rest.is_empty() {
+        return Err(malformed(" (text follows the value; write one comparison per line)".into()));
+    }
     let number = || {
         go::parse_signed(&String::from_utf8_lossy(&value), 10).map_err(|_| {
             let message = format!("invalid txn compare request: {text}");
@@ -124,13 +177,13 @@ fn parse_compare(text: &str) -> Result<pb::Compare, Failure> {
     })
 }
 
-/// Parses the key, operator and value after the opening parenthesis.
-fn parts(text: &str) -> Option<(Bytes, String, Bytes)> {
+/// Parses the key, operator and value after the opening parenthesis, and returns the rest too.
+fn parts(text: &str) -> Option<(Bytes, String, Bytes, &str)> {
     let (key, rest) = go::unquote(text.trim_start())?;
     let rest = rest.strip_prefix(')')?.trim_start();
     let (operator, rest) = rest.split_once(char::is_whitespace)?;
-    let (value, _) = go::unquote(rest.trim_start())?;
-    Some((key, operator.to_owned(), value))
+    let (value, rest) = go::unquote(rest.trim_start())?;
+    Some((key, operator.to_owned(), value, rest))
 }
 
 /// Parses as much as possible of a malformed comparison, for the error message.
@@ -153,6 +206,32 @@ mod tests {
             ["mod", "mod(\"k\")", "mod(\"k\") > 0", "x(\"k\") = \"1\"", "mod(\"k\") = \"z\""]
         {
             assert!(parse_compare(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn input_that_would_be_dropped_is_refused_with_its_line() {
+        let read = |script: &[u8]| {
+            let mut input = Input { lines: script, number: 0 };
+            input.part(parse_compare)?;
+            let success = input.part(parse_request)?;
+            input.part(parse_request)?;
+            input.expect_end().map(|()| success)
+        };
+        let clean = read(b"\nput a 1\n\n\n");
+        assert_eq!(clean.as_ref().map(Vec::len), Ok(1));
+        assert_eq!(read("\u{feff}\r\n put a 1 \r\n\r\n\r\n \n".as_bytes()), clean);
+        for (script, line) in [
+            (&b"ver(\"a\") = \"1\" && ver(\"b\") = \"1\"\n\n\n\n"[..], 1),
+            (b"\nput a \n\n\n", 2),
+            (b"\nput a two words\n\n\n", 2),
+            (b"\n\nget a b c\n\n", 3),
+            (b"\nput caf\xe9 1\n\n\n", 2),
+            ("\ndel a\u{3000}\n\n\n".as_bytes(), 2),
+            (b"\nput a 1\n\nput b 1\n\n\nput c 1", 7),
+        ] {
+            let hint = read(script).expect_err("a refusal").hint;
+            assert!(hint.starts_with(&format!("line {line} ")), "{script:?}: {hint}");
         }
     }
 

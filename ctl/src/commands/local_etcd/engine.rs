@@ -77,7 +77,7 @@ impl Engine {
     }
 
     /// Ends the process, removes the files, and returns the warnings that it has logged.
-    pub async fn stop(mut self) -> Result<Vec<String>, Failure> {
+    pub async fn stop(mut self) -> Result<Vec<Warning>, Failure> {
         // Waiting closes its input, and it then flushes its log.
         if tokio::time::timeout(EXIT_WAIT, self.process.wait()).await.is_err() {
             self.process.kill().await?;
@@ -88,16 +88,23 @@ impl Engine {
     }
 }
 
-fn warning(line: &str) -> Option<String> {
+pub struct Warning {
+    pub text: String,
+    /// Set by the server's log field `impact`.
+    pub may_fail_connections: bool,
+}
+
+fn warning(line: &str) -> Option<Warning> {
     let Value::Object(mut fields) = serde_json::from_str(line).ok()? else { return None };
     let text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let may_fail_connections = fields.remove("impact").is_some();
     let mut warning = text(fields.remove("msg")?);
     if let Some(flag) = fields.remove("flag-name").map(text).filter(|it| !warning.contains(it)) {
         warning = format!("--{flag}: {warning}");
     }
     fields.retain(|name, _| !["level", "ts", "caller"].contains(&name.as_str()));
     warning.extend(fields.into_iter().map(|(name, value)| format!("; {name}: {}", text(value))));
-    Some(warning)
+    Some(Warning { text: warning, may_fail_connections })
 }
 
 fn unusable(reason: impl std::fmt::Display) -> Failure {

@@ -23,17 +23,17 @@
 //! - No key, compaction or user is written before the new cluster is proved to be an unchanged copy.
 //! - Nothing is written to a promoted cluster (`records`, `fence`).
 //!
-//! Compactions, users and roles create no revision, and are polled (`supervisor`, `users`). Users and roles
-//! are followed only with `--follow-auth`. Either cluster may run etcd.
+//! Compactions, users and roles create no revision, and are polled (`supervisor`, `users`). Modules and tenants'
+//! limits are not copied (`left_behind`). Either cluster may run etcd.
 
 mod comparison;
 mod expiries;
 mod fence;
 mod keeper;
 mod leases;
+mod left_behind;
 mod link;
 mod metrics;
-mod modules;
 mod monitor;
 mod new_cluster;
 mod promote;
@@ -46,6 +46,7 @@ mod status;
 mod supervisor;
 mod users;
 
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -56,6 +57,7 @@ use tempfile::TempPath;
 use self::fence::Fence;
 use self::keeper::{Keeper, Role};
 use self::leases::LeaseMirror;
+use self::left_behind::LeftBehind;
 pub use self::promote::promote;
 use self::records::Ending;
 use self::renewal::Renewer;
@@ -66,17 +68,40 @@ use self::supervisor::Migration;
 use self::users::{UserMirror, Users};
 use super::snapshot::restore::{self, RestoreOptions};
 use super::snapshot::save::save_to;
+use super::support::interrupts::Interrupts;
 use super::support::revisions;
 use crate::client::Client;
 use crate::command_line::Invocation;
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::go;
 use crate::output::line;
 use crate::settings::{Settings, authority, is_socket};
 
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 
-pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
+pub async fn run(invocation: Invocation) -> Result<(), Failure> {
+    // Without a handler, systemd would count death by SIGINT or SIGTERM as a success.
+    let (mut interrupts, may_switch) = (Interrupts::install()?, Cell::new(false));
+    let too_early = async {
+        interrupts.next().await;
+        if may_switch.get() {
+            std::future::pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = too_early => {
+            let message = "interrupted before a switch was possible, so nothing is promoted";
+            let hint = "run this again right away, before leases expire; omit --data-dir if the \
+                        directories exist";
+            Err(Failure::new(failure::INTERRUPTED, message).with_hint(hint))
+        }
+        result = Box::pin(migrate(invocation, &may_switch)) => result,
+    }
+}
+
+/// Sets `may_switch` once an interrupt begins the switch.
+async fn migrate(mut invocation: Invocation, may_switch: &Cell<bool>) -> Result<(), Failure> {
     let [destination] = invocation.arguments.clone().try_into().map_err(|_| {
         Failure::arguments("migrate takes one argument: the endpoints of the new cluster")
     })?;
@@ -113,7 +138,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             Err(failure) = keeper.run() => return Err(failure),
             copy = ProvedCopy::find(&invocation, &old, &new) => copy?,
         };
-        copy.follow(&invocation, renewer, status).await
+        copy.follow(&invocation, renewer, status, may_switch).await
     };
     tokio::select! {
         never = renewer.run(&new) => match never {},
@@ -129,8 +154,9 @@ fn check_flags(invocation: &Invocation) -> Result<(), Failure> {
         ("renew-only", "follow-auth"),
         ("renew-only", "until-level"),
     ];
+    let is_set = |name| invocation.is_given(name) && invocation.flag(name);
     if let Some((one, other)) =
-        exclusive.into_iter().find(|(one, other)| invocation.flag(one) && invocation.flag(other))
+        exclusive.into_iter().find(|(one, other)| is_set(*one) && is_set(*other))
     {
         return Err(Failure::arguments(format!("give only one of --{one} and --{other}")));
     }
@@ -170,8 +196,8 @@ impl ProvedCopy {
             tokio::time::sleep(SETTLE_TIME).await;
         }
         comparison::prove_copy(&old, &new, revision).await?;
-        let (on_old, on_new) = (modules::list(&old).await?, modules::list(&new).await?);
-        modules::check(on_old.as_deref(), on_new.as_deref(), invocation.flag("allow-mounts"))?;
+        let on_new = left_behind::modules(&new).await?;
+        left_behind::check_none_enabled(on_new.as_deref().unwrap_or_default())?;
         Ok(Self { old, new, revision, is_etcd: on_new.is_none() })
     }
 
@@ -181,6 +207,7 @@ impl ProvedCopy {
         invocation: &Invocation,
         renewer: &Renewer,
         status: &Status<'_>,
+        may_switch: &Cell<bool>,
     ) -> Result<(), Failure> {
         let Self { old, new, .. } = self;
         let fence = &Fence::new(new);
@@ -188,11 +215,11 @@ impl ProvedCopy {
         let records = fence.check().await?;
         retried(async || records.remove_inherited(new).await).await?;
         retried(async || records.set_ending(new, Ending::Unrecorded).await).await?;
-        let replayer = &Replayer::new(new, leases, fence, self.revision);
-        let users = if invocation.flag("follow-auth") {
-            Users::Followed(UserMirror::new(old, new).await?)
-        } else if invocation.flag("drop-auth") {
+        let replayer = &Replayer::new(new, leases, fence, &records, self.revision);
+        let users = if invocation.flag("drop-auth") {
             Users::Dropped
+        } else if invocation.flag("follow-auth") {
+            Users::Followed(UserMirror::new(old, new).await?)
         } else {
             Users::FromSnapshot
         };
@@ -210,6 +237,8 @@ impl ProvedCopy {
             fence,
             status,
             users,
+            left_behind: LeftBehind::new(old, new, fence, invocation.flag("allow-mounts")),
+            may_switch,
             verify_every: invocation.duration("verify-every"),
             compacted: 1.into(),
             warned_of_rest: Default::default(),
@@ -221,6 +250,7 @@ impl ProvedCopy {
             Err(failure) = migration.guard(is_standby) => Err(failure),
             never = poll("leases", async || migration.sync_leases().await) => match never {},
             never = poll("compactions", async || migration.sync_compaction().await) => match never {},
+            never = poll("modules and tenants", async || migration.left_behind.check().await.map(drop)) => match never {},
             finished = migration.supervise(!is_standby) => finished,
         };
         finished?.conclude(new).await

@@ -8,6 +8,7 @@ use std::time::Duration;
 use instar_config::logging::shell_word;
 use proto::instar::v1::SkipRevisionsRequest;
 
+use super::left_behind::CONSENT;
 use super::new_cluster;
 use super::records::{CHECK_VALIDITY, Ending, Records, Rest};
 use crate::client::Client;
@@ -32,6 +33,11 @@ pub async fn promote(mut invocation: Invocation) -> Result<(), Failure> {
     let new = Client::connect(&settings, Some(timeout)).await?;
     let records = Records::read(&new).await?;
     let is_standby = records.check_not_promoted().is_ok();
+    if is_standby && !invocation.flag("allow-mounts") && records.is_incomplete(&new).await? {
+        let message = "the old cluster has modules or tenants' limits that this cluster lacks, and \
+                       that `migrate` has named; nothing is promoted";
+        return Err(Failure::error(message).with_hint(CONSENT));
+    }
     let ending = records.ending(&new).await?;
     // A real standby also lacks the rest record if the old cluster was lost during a replay, so only warn.
     if is_standby && records.rest() == Rest::Unrecorded && ending == Ending::Unrecorded {
@@ -50,6 +56,10 @@ pub async fn promote(mut invocation: Invocation) -> Result<(), Failure> {
     // A `migrate` that still runs has stopped writing by then.
     tokio::time::sleep(CHECK_VALIDITY).await;
     new.restart_timeout(SKIP_TIMEOUT);
+    // After a complete migration, the new cluster has confirmed every transaction.
+    if may_lag {
+        records.block_late_transactions(&new).await?;
+    }
     let needs_restore = must_skip && !skip(&new).await?;
     if !needs_restore {
         records.set_ending(&new, Ending::Unrecorded).await?;

@@ -1,6 +1,6 @@
 //! The markers that `migrate` stores in the new cluster. The *promotion record* says that the cluster is
 //! promoted. The *rest record* says that the replay is idle, and at which revision. The *ending record* says
-//! whether a promotion must skip revisions.
+//! whether a promotion must skip revisions. The *incomplete record* says that modules or tenants would stay behind.
 //!
 //! Each record is a lease without keys, because etcd also stores those durably, and they change no key, no revision
 //! and no HashKV. A record's lease ID ends with part of its cluster's ID, so a record that a snapshot carries into
@@ -24,10 +24,14 @@ use crate::failure::{self, Cause, Failure};
 /// `migrate` writes only if it has checked within this time that the cluster is not promoted.
 pub const CHECK_VALIDITY: Duration = Duration::from_secs(2);
 
-/// "promo", "promn" and "promm" in ASCII.
+/// "promo", "promn", "promm" and "proml" in ASCII.
 const PROMOTION: i64 = 0x70_726f_6d6f;
 const REST: i64 = 0x70_726f_6d6e;
 const ENDING: i64 = 0x70_726f_6d6d;
+const INCOMPLETE: i64 = 0x70_726f_6d6c;
+const KINDS: [i64; 4] = [PROMOTION, REST, ENDING, INCOMPLETE];
+/// How long the key that blocks late transactions exists: far longer than TCP keeps resending a request.
+const BLOCK_TTL_S: i64 = 86_400;
 /// For how long a migration counts as complete. Later, the old cluster has probably been written to again.
 const COMPLETE_TTL_S: i64 = 3_600;
 const CLUSTER_BITS: u32 = 24;
@@ -127,17 +131,49 @@ impl Records {
         }
     }
 
+    pub async fn is_incomplete(&self, client: &Client) -> Result<bool, Failure> {
+        Ok(granted_ttl(client, id(INCOMPLETE, self.cluster_id)).await?.is_some())
+    }
+
+    pub async fn set_incomplete(&self, client: &Client, wanted: bool) -> Result<(), Failure> {
+        let id = id(INCOMPLETE, self.cluster_id);
+        match (self.is_incomplete(client).await?, wanted) {
+            (false, true) => grant(client, id, TTL_S).await,
+            (true, false) => revoke(client, id).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Each transaction of the replay requires that this key does not exist. etcd's API has no condition
+    /// on a lease or on the store's revision.
+    pub fn blocking_key(&self) -> Bytes {
+        format!("/instar/promoted/{:x}", self.cluster_id).into()
+    }
+
+    /// Takes the effect from transactions of the replay that are still on their way.
+    pub async fn block_late_transactions(&self, client: &Client) -> Result<(), Failure> {
+        let request = pb::RangeRequest { key: self.blocking_key(), ..Default::default() };
+        if rpc!(client, Read, kv.range(request))?.count > 0 {
+            return Ok(());
+        }
+        let request = pb::LeaseGrantRequest { id: 0, ttl: BLOCK_TTL_S };
+        let lease = rpc!(client, Idempotent, lease.lease_grant(request))?.id;
+        let request = pb::PutRequest { key: self.blocking_key(), lease, ..Default::default() };
+        rpc!(client, Idempotent, kv.put(request)).map(drop)
+    }
+
     /// Can be repeated.
     pub async fn promote(&self, client: &Client) -> Result<(), Failure> {
         grant(client, id(PROMOTION, self.cluster_id), TTL_S).await?;
         self.end_rest(client).await?;
+        self.set_incomplete(client, false).await?;
         self.remove_inherited(client).await
     }
 
     /// Revokes the records that a snapshot brought from other clusters. A later copy that is restored with such a
     /// cluster's peer URLs gets the same cluster ID, and would take those records for its own.
     pub async fn remove_inherited(&self, client: &Client) -> Result<(), Failure> {
-        let own = [PROMOTION, REST, ENDING].map(|kind| id(kind, self.cluster_id));
+        let own = KINDS.map(|kind| id(kind, self.cluster_id));
         for id in all_leases(client).await? {
             if is_record(id) && !own.contains(&id) {
                 revoke(client, id).await?;
@@ -164,7 +200,7 @@ fn id(kind: i64, cluster_id: u64) -> i64 {
 }
 
 fn is_record(id: i64) -> bool {
-    [PROMOTION, REST, ENDING].contains(&(id >> CLUSTER_BITS))
+    KINDS.contains(&(id >> CLUSTER_BITS))
 }
 
 fn rest_ttl_s(revision: i64) -> i64 {

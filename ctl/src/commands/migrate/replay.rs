@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use proto::etcdserverpb as pb;
@@ -18,6 +19,7 @@ use tokio::sync::{Notify, watch};
 
 use super::fence::{Fence, START_OVER, hint_for_unknown_write};
 use super::leases::LeaseMirror;
+use super::records::Records;
 use super::retry::{self, retried, warn};
 use super::revision::Revision;
 use crate::client::{self, Client};
@@ -40,6 +42,8 @@ pub struct Replayer<'a> {
     new: &'a Client,
     leases: &'a LeaseMirror<'a>,
     fence: &'a Fence<'a>,
+    /// The key that a promotion creates.
+    blocking_key: Bytes,
     /// The revision up to which the new cluster has everything.
     revision: watch::Sender<i64>,
     queue: RefCell<VecDeque<Revision>>,
@@ -55,11 +59,13 @@ impl<'a> Replayer<'a> {
         new: &'a Client,
         leases: &'a LeaseMirror<'a>,
         fence: &'a Fence<'a>,
+        records: &Records,
         revision: i64,
     ) -> Self {
         let (queue, queue_bytes, arrived) = Default::default();
         let (revision, written) = (watch::Sender::new(revision), Cell::new(Instant::now()));
-        Self { new, leases, fence, revision, queue, queue_bytes, arrived, written }
+        let blocking_key = records.blocking_key();
+        Self { new, leases, fence, blocking_key, revision, queue, queue_bytes, arrived, written }
     }
 
     /// The last revision replayed.
@@ -195,7 +201,7 @@ impl<'a> Replayer<'a> {
             0 => None,
             _ => Some(queue[sent - 1].applied(queue.range(..sent))?),
         };
-        Some((next.transaction(previous_applied), next.bytes))
+        Some((next.transaction(previous_applied, &self.blocking_key), next.bytes))
     }
 
     /// If the revision at `place` in the queue uses a lease that the new cluster lacks, grants that
@@ -230,7 +236,7 @@ impl<'a> Replayer<'a> {
         self.grant_leases(0).await?;
         let (mut request, range) = {
             let revision = &self.queue.borrow()[0];
-            (revision.transaction(None), revision.deleted_range())
+            (revision.transaction(None, &self.blocking_key), revision.deleted_range())
         };
         if let Some((delete, keys)) = range {
             let pb::DeleteRangeRequest { key, range_end, .. } = delete.clone();

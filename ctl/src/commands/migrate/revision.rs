@@ -69,8 +69,12 @@ impl Revision {
         Some(modified(&deleted, CompareResult::Equal, 0))
     }
 
-    /// Converts the events into one transaction, in order.
-    pub fn transaction(&self, previous_applied: Option<pb::Compare>) -> pb::TxnRequest {
+    /// Converts the events into one transaction, in order. It has no effect if `blocking_key` exists.
+    pub fn transaction(
+        &self,
+        previous_applied: Option<pb::Compare>,
+        blocking_key: &Bytes,
+    ) -> pb::TxnRequest {
         let (key, exists) = match self.puts().next() {
             Some(put) => (put.key.clone(), put.version > 1),
             None => (self.first_key(), true),
@@ -80,6 +84,7 @@ impl Revision {
             compare.push(modified(&key, CompareResult::Greater, 0));
         }
         compare.extend(previous_applied);
+        compare.push(modified(blocking_key, CompareResult::Equal, 0));
         let success = nested(self.events.iter().map(operation).collect());
         pb::TxnRequest { compare, success, failure: Vec::new() }
     }
@@ -206,7 +211,8 @@ mod tests {
                 let Some(applied) = revisions[4].applied(revisions[first..5].iter()) else {
                     continue;
                 };
-                let conditions = revisions[5].transaction(Some(applied)).compare;
+                let mut conditions = revisions[5].transaction(Some(applied), &"b".into()).compare;
+                assert_eq!(conditions.pop(), Some(modified(&"b".into(), CompareResult::Equal, 0)));
                 for (at, state) in states.iter().enumerate().skip(first) {
                     let holds = conditions.iter().all(|it| {
                         let Some(TargetUnion::ModRevision(target)) = it.target_union else {

@@ -11,6 +11,7 @@ use super::comparison::{self, Compaction};
 use super::expiries::only_expiries_after;
 use super::fence::{Fence, check_not_after};
 use super::leases::LeaseMirror;
+use super::left_behind::LeftBehind;
 use super::records::{Ending, Records};
 use super::replay::Replayer;
 use super::retry::{self, poll, retried, warn};
@@ -77,6 +78,9 @@ pub struct Migration<'a> {
     pub fence: &'a Fence<'a>,
     pub status: &'a Status<'a>,
     pub users: Users<'a>,
+    pub left_behind: LeftBehind<'a>,
+    /// Set once an interrupt begins the switch.
+    pub may_switch: &'a Cell<bool>,
     pub verify_every: Duration,
     /// The last compaction that was repeated on the new cluster, or 1. A comparison holds this
     /// lock, because a compaction would change the hashes.
@@ -161,7 +165,9 @@ impl Migration<'_> {
         }
         self.sync_users().await?;
         self.rest(&self.fence.check().await?).await;
+        self.left_behind.check().await?;
         let interrupts = Interrupts::install()?;
+        self.may_switch.set(true);
         line("HashKV matches. Still replaying writes and renewing the new cluster's leases.")?;
         line(
             "To switch over: stop the clients, press Ctrl-C, then start them on the new cluster.",
@@ -184,9 +190,24 @@ impl Migration<'_> {
                 Err(failure) = self.report_progress() => return Err(failure),
             };
             err_line!("Checking both clusters; both must respond.");
+            let checks = async {
+                match self.left_behind.check().await? {
+                    Some(refusal) => Ok(Err(refusal)),
+                    None => self.final_revision().await.map(Ok),
+                }
+            };
             let agreed = tokio::select! {
                 () = interrupts.next() => None,
-                agreed = self.final_revision() => agreed?,
+                checked = checks => match checked? {
+                    Ok(agreed) => agreed,
+                    Err(refusal) if warned => return Err(refusal),
+                    Err(refusal) => {
+                        refusal.report();
+                        line("Nothing is promoted, and the replay continues. Interrupt again to exit.")?;
+                        warned = true;
+                        continue;
+                    }
+                },
             };
             if let Some(agreed) = agreed {
                 return self.finish(agreed, promotion).await;
@@ -211,6 +232,9 @@ impl Migration<'_> {
             "Both clusters are at revision {at} with the same HashKV. No write has arrived for \
              {pause}."
         ))?;
+        if let Some(refusal) = self.left_behind.check().await? {
+            return Err(refusal);
+        }
         let users_differ = matches!(self.users, Users::FromSnapshot)
             && retried(async || have_changed(self.old, self.new).await).await?;
         if users_differ {
@@ -219,8 +243,8 @@ impl Migration<'_> {
                 "compare `user list` and `role list`, and make the same changes on the new cluster.",
             )?;
             line(
-                "To overwrite the new cluster's users and roles instead, resume with \
-                 --follow-auth.",
+                "To overwrite the new cluster's users and roles instead, resume without \
+                 --follow-auth=false.",
             )?;
         }
         if let Some(raised) = retried(async || alarm::all(self.new).await).await?.alarms.first() {

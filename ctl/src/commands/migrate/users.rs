@@ -51,8 +51,8 @@ impl<'a> UserMirror<'a> {
     pub async fn new(old: &'a Client, new: &'a Client) -> Result<Self, Failure> {
         // etcd 3.4 ignores the hash in a request, and would give each user the empty password.
         if reported_status(new).await?.is_none() {
-            let message = "--follow-auth cannot copy passwords to etcd 3.4";
-            let hint = "run etcd 3.5 or later on the new cluster, or omit --follow-auth";
+            let message = "`migrate` cannot copy passwords to etcd 3.4";
+            let hint = "run etcd 3.5 or later on the new cluster, or pass --follow-auth=false";
             return Err(Failure::error(message).with_hint(hint));
         }
         Ok(Self { old, new, agreed: Mutex::default(), last_snapshot: Cell::default() })
@@ -101,8 +101,8 @@ impl<'a> UserMirror<'a> {
             let message =
                 "the new cluster has users, roles or authentication that the old one lacks";
             let hint = "check that you have not swapped the two clusters' endpoints; then remove \
-                the extra users, roles or authentication from the new cluster, or omit \
-                --follow-auth to keep them";
+                the extra users, roles or authentication from the new cluster, or pass \
+                --follow-auth=false to keep them";
             return Err(Failure::error(message).with_hint(hint));
         }
         may_write().await?;

@@ -1,4 +1,5 @@
-//! Reads etcd's flags from a file of environment variables, a Pod manifest, or etcd's configuration file.
+//! Reads etcd's flags from a file of environment variables, or from YAML: a Pod manifest, which says
+//! so in its `kind`, or etcd's configuration file.
 //!
 //! Invariant: an ambiguous file is an error. It is never treated as if etcd ran with its default flags.
 
@@ -14,18 +15,24 @@ use crate::go;
 
 const USE_THE_PROCESS: &str = "omit the file, so that the settings come from the running etcd";
 
-pub fn read(path: &str) -> Result<EtcdFlags, Failure> {
-    let bytes = std::fs::read(path);
-    let bytes = bytes.map_err(|error| Failure::error(go::path_error("open", path, &error)))?;
-    parse(path, &String::from_utf8_lossy(&bytes))
+pub fn read_yaml(path: &str) -> Result<EtcdFlags, Failure> {
+    let hint = format!("name a file of ETCD_ variables with --env-file, or {USE_THE_PROCESS}");
+    parse(path, &text(path)?).map_err(|why| Failure::error(format!("{path} {why}")).with_hint(hint))
+}
+
+pub fn read_variables(path: &str) -> Result<EtcdFlags, Failure> {
+    of_variables(&text(path)?)
         .map_err(|why| Failure::error(format!("{path} {why}")).with_hint(USE_THE_PROCESS))
+}
+
+fn text(path: &str) -> Result<String, Failure> {
+    let text = std::fs::read_to_string(path);
+    let text = text.map_err(|error| Failure::error(go::path_error("open", path, &error)))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// An error continues a sentence that begins with the path.
 fn parse(path: &str, text: &str) -> Result<EtcdFlags, String> {
-    if let Some(assignments) = assignments(text) {
-        return of_variables(&assignments);
-    }
     let documents = serde_saphyr::from_multiple::<Value>(text);
     if let Ok(documents) = &documents
         && documents.iter().any(|it| !it["kind"].is_null())
@@ -47,34 +54,31 @@ fn parse(path: &str, text: &str) -> Result<EtcdFlags, String> {
     }
 }
 
-/// The names and values, if each line is an assignment, as in systemd's `EnvironmentFile`.
-fn assignments(text: &str) -> Option<Vec<(&str, &str)>> {
-    let lines = text.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with('#'));
-    let is_name = |name: &str| name.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_');
-    let pairs = lines.map(|line| line.strip_prefix("export ").unwrap_or(line).split_once('='));
-    pairs.map(|pair| pair.filter(|(name, _)| is_name(name))).collect()
-}
+/// Debian's unit appends this variable to the command.
+const ARGUMENTS: &str = "DAEMON_ARGS";
 
-fn of_variables(assignments: &[(&str, &str)]) -> Result<EtcdFlags, String> {
-    let mut flags = EtcdFlags::default();
-    for &(name, quoted) in assignments {
-        let unquoted = |quote| quoted.strip_prefix(quote)?.strip_suffix(quote);
-        let value = unquoted('"').or_else(|| unquoted('\'')).unwrap_or(quoted);
-        // Debian's unit appends this variable to the command.
-        let has_arguments = name == "DAEMON_ARGS";
-        if !has_arguments && !name.starts_with("ETCD_") {
-            continue;
-        }
-        if value.contains(['$', '`', '\\', '"', '\'']) {
+fn of_variables(text: &str) -> Result<EtcdFlags, String> {
+    let is_setting = |text: &str| text.starts_with("ETCD_") || text.starts_with(ARGUMENTS);
+    let mut assignments = String::new();
+    // systemd skips the lines of an INI file's sections and comments.
+    for (line, number) in text.lines().zip(1..).filter(|(line, _)| !line.starts_with(['[', ';'])) {
+        if is_setting(line.trim_start().trim_start_matches("export ")) && line.contains(['$', '`'])
+        {
             return Err(format!(
-                "gives {name} a value that a shell and systemd may read differently"
+                "has a value on line {number} that a shell and systemd read differently"
             ));
         }
-        if has_arguments {
+        assignments.extend([line, "\n"]);
+    }
+    let mut flags = EtcdFlags::default();
+    for assignment in dotenvy::from_read_iter(assignments.as_bytes()) {
+        let (name, value) =
+            assignment.map_err(|error| format!("is not a file of variables: {error}"))?;
+        if name == ARGUMENTS {
             flags.arguments = value.split_whitespace().map(str::to_owned).collect();
-        } else {
-            flags.variables.retain(|(earlier, _)| earlier != name);
-            flags.variables.push((name.to_owned(), value.to_owned()));
+        } else if is_setting(&name) {
+            flags.variables.retain(|(earlier, _)| *earlier != name);
+            flags.variables.push((name, value));
         }
     }
     if flags.arguments.is_empty() && flags.variables.is_empty() {
@@ -157,8 +161,6 @@ mod tests {
         let plain = mounted("mountPath: /x", "/x/etcd");
         for text in [
             "name: a\ndata-dir: /host/etcd",
-            "# A comment\nETCD_NAME=b\nexport ETCD_NAME='a'\nPS1=$x\nETCD_DATA_DIR=\"/host/etcd\"",
-            "ETCD_NAME=a\nDAEMON_ARGS=\"--data-dir /host/etcd\"",
             &plain,
             &format!("{plain}---\n"),
             &format!("kind: Service\n---\n{plain}"),
@@ -171,14 +173,32 @@ mod tests {
     }
 
     #[test]
+    fn variables_are_read_as_systemd_reads_them_or_refused() {
+        for text in [
+            "# A comment\nETCD_NAME=b\nexport ETCD_NAME='a'\nPS1=$x\nETCD_DATA_DIR=\"/host/etcd\"",
+            "[member]\r\nETCD_NAME=a\r\n; A comment\r\nDAEMON_ARGS=\"--data-dir /host/etcd\"\r\n",
+        ] {
+            let config = of_variables(text).unwrap().config().unwrap().unwrap();
+            assert_eq!((&*config.name, &*config.data_dir), ("a", "/host/etcd".as_ref()), "{text}");
+        }
+        for (text, cause) in [
+            ("OTHER=1", "none of etcd's settings"),
+            ("A=1\nETCD_NAME=$HOSTNAME", "line 2"),
+            ("name: a", "name: a"),
+        ] {
+            let error = of_variables(text).err().unwrap_or_default();
+            assert!(error.contains(cause), "{text}: {error}");
+        }
+    }
+
+    #[test]
     fn file_that_is_not_understood_is_an_error() {
         let plain = pod("{command: [etcd]}");
         for (text, cause) in [
             ("", "none of etcd's settings"),
-            ("OTHER=1", "none of etcd's settings"),
+            ("ETCD_NAME=a", "configuration file"),
             ("services: {etcd: {command: etcd}}", "none of etcd's settings"),
             ("[Service]\nExecStart=/usr/bin/etcd", "configuration file"),
-            ("ETCD_NAME=$HOSTNAME", "may read differently"),
             (&format!("kind: Pod\n{plain}"), "invalid YAML"),
             (&format!("{plain}---\n{plain}"), "exactly one Pod"),
             (&pod("{command: [sh, -c, etcd]}"), "exactly one Pod"),

@@ -20,7 +20,8 @@ use crate::settings::Settings;
 /// Where the flags come from.
 pub enum Source {
     Process(Process),
-    File(String),
+    Yaml(String),
+    Variables(String),
     /// The arguments after `--`, and this process's variables.
     Given(EtcdFlags),
 }
@@ -28,41 +29,42 @@ pub enum Source {
 impl Source {
     pub fn choose(invocation: &Invocation) -> Result<Self, Failure> {
         let words = &invocation.arguments[..];
-        if invocation.is_given("pid") {
-            if !words.is_empty() {
-                return Err(Failure::arguments(
-                    "--pid cannot be combined with a file or with etcd's flags; give only one of \
-                     them",
-                ));
+        let (has_pid, has_variables) =
+            (invocation.is_given("pid"), invocation.is_given("env-file"));
+        match (has_pid, has_variables, words.is_empty()) {
+            (false, false, true) => return running_etcd(invocation).map(Self::Process),
+            (true, false, true) => {
+                return Ok(Self::Process(Process { id: invocation.unsigned("pid") }));
             }
-            return Ok(Self::Process(Process { id: invocation.unsigned("pid") }));
+            (false, true, true) => return Ok(Self::Variables(invocation.text("env-file"))),
+            (false, false, false) => {}
+            _ => {
+                let message = "give only one of --pid, --env-file, a YAML file and etcd's flags";
+                return Err(Failure::arguments(message));
+            }
         }
         if let [file] = words
             && !file.starts_with('-')
             && !is_program_alone(file)
         {
-            return Ok(Self::File(file.clone()));
+            return Ok(Self::Yaml(file.clone()));
         }
         let all = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
         });
-        let flags = EtcdFlags {
+        Ok(Self::Given(EtcdFlags {
             arguments: words.iter().skip_while(|word| is_program(word)).cloned().collect(),
             variables: all.filter(|(name, _)| name.starts_with("ETCD_")).collect(),
             ..EtcdFlags::default()
-        };
-        // A variable such as ETCD_VERSION is not a setting.
-        if words.is_empty() && flags.settings().is_ok_and(|it| it.is_empty()) {
-            return running_etcd(invocation).map(Self::Process);
-        }
-        Ok(Self::Given(flags))
+        }))
     }
 
     /// Fails if a file cannot be read, which says nothing about the take-over.
     pub fn flags(&self, invocation: &Invocation) -> Result<EtcdFlags, Failure> {
         let mut flags = match self {
             Self::Process(process) => process.flags()?,
-            Self::File(path) => file::read(path)?,
+            Self::Yaml(path) => file::read_yaml(path)?,
+            Self::Variables(path) => file::read_variables(path)?,
             Self::Given(flags) => flags.clone(),
         };
         if invocation.is_given("data-dir") {
@@ -112,7 +114,7 @@ fn running_etcd(invocation: &Invocation) -> Result<Process, Failure> {
     match found[..] {
         [process] => Ok(process),
         [] => Err(Failure::arguments("no running etcd was found").with_hint(
-            "run this on a member's host, outside any container; or pass --pid, etcd's \
+            "run this on a member's host, outside any container; or pass --pid, --env-file, etcd's \
              configuration file, its Pod manifest, or its flags after `--`",
         )),
         _ => {

@@ -29,7 +29,7 @@ use self::report::{Needs, Report};
 use super::doctor::servers::Servers;
 use super::doctor::take_over::{self, Caller, expected_pause, needed_disk_bytes};
 use super::local_etcd::WOULD_BE_REFUSED;
-use super::local_etcd::engine::{Engine, lack_of_room, require_room};
+use super::local_etcd::engine::{Engine, Warning, lack_of_room, require_room};
 use super::rpc;
 use super::snapshot::save::download;
 use super::support::interrupts::Interrupts;
@@ -115,7 +115,13 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         result = rehearsal.run(&config, flags) => Some(result),
         failure = lack_of_room(&scratch) => Some(Err(failure.into())),
     };
-    report.warnings = engine.stop().await?;
+    for Warning { text, may_fail_connections } in engine.stop().await? {
+        if may_fail_connections {
+            report.findings.push(not_checked("whether all members and clients can connect", text));
+        } else {
+            report.warnings.push(text);
+        }
+    }
     report.warnings.push(
         "after the take-over, a job that copies `member/snap/db` saves nothing: back up with `snapshot save`"
             .to_owned(),
@@ -180,7 +186,11 @@ impl Rehearsal<'_> {
         let job = Job { flags, scratch: self.engine.scratch(), task };
         let endpoint = [(settings.endpoints[0].as_str(), status)];
         let files = (&*config.data_dir, config.wal_dir.as_deref());
-        let caller = Caller::Rehearsal;
+        // A single member never forwards.
+        let has_certificate_users = config.security.clients.authenticates_clients
+            && members.len() > 1
+            && !invocation.flag("allow-certificate-users");
+        let caller = Caller::Rehearsal { has_certificate_users };
         let found =
             take_over::check(self.servers, Some(&client), &endpoint, &members, files, caller).await;
         self.report.findings.extend(found);

@@ -67,7 +67,11 @@ pub fn check_module_settings(
     let description = module.description();
     let (stored, changes) = match new {
         NewSettings::Changed(changes) => {
-            (module_slot(&**view, &description.name)?.and_then(|it| it.settings), changes.as_ref())
+            let slot = module_slot(&**view, &description.name)?.unwrap_or_default();
+            for grant in grants.iter().filter(|grant| !slot.prefixes.contains(grant)) {
+                check_spelling("--grant", &String::from_utf8_lossy(grant))?;
+            }
+            (slot.settings, changes.as_ref())
         }
         NewSettings::Restored(settings) => (settings.clone(), None),
     };
@@ -76,6 +80,9 @@ pub fn check_module_settings(
     {
         settings::check_for_version_1(changes)?;
     }
+    let config = changes.and_then(|it| it.config.as_ref());
+    let has_new_config =
+        config.is_some() && config != stored.as_ref().and_then(|it| it.config.as_ref());
     let environment = environment_of(&**view)?;
     let settings = Settings::of(settings::merge(stored, changes)?.as_ref());
     let code = module.configure(&settings.config, settings.memory_bytes, environment)?;
@@ -83,9 +90,18 @@ pub fn check_module_settings(
     let prefixes: Vec<Prefix> =
         ask(view, registry, &code, grants, PREFIXES_QUERY, 0, MODULE_DEFAULT_FUEL)?
             .unwrap_or_default();
+    if has_new_config {
+        prefixes.iter().try_for_each(|it| check_spelling(&it.setting, &it.prefix))?;
+    }
     prefixes.iter().try_for_each(|prefix| check_prefix(&description.name, prefix, grants))?;
     let checked = ask(view, registry, &code, grants, DESCRIBE_QUERY, 0, MODULE_DEFAULT_FUEL)?;
     Ok(checked.unwrap_or_default())
+}
+
+/// Only for new settings: stored ones must not block an upgrade of their module.
+fn check_spelling(setting: &str, prefix: &str) -> Result<(), Rejection> {
+    let refuse = |mistake| Err(reject(INVALID_ARGUMENT, format!("{setting:.100}: {mistake}")));
+    proto::prefix_mistake(prefix).map_or(Ok(()), refuse)
 }
 
 fn check_prefix(module: &str, needed: &Prefix, grants: &[Bytes]) -> Result<(), Rejection> {

@@ -75,7 +75,7 @@ pub(super) fn authorities(path: Option<&Path>) -> Result<Authorities, Certificat
         return Err(unusable.swap_remove(0));
     }
     for error in unusable {
-        tracing::warn!(%error, "certificates that this CA has signed will be rejected");
+        tracing::warn!(%error, impact = "connections may fail", "certificates that this CA has signed will be rejected");
     }
     Ok(authorities)
 }

@@ -56,6 +56,7 @@ fn check(path: &Path, purpose: Purpose, authorities: &Authorities) -> Result<(),
     tracing::warn!(
         "cert-file" = %path.display(),
         usage,
+        impact = "connections may fail",
         %error,
         "peers that trust the same CAs as this member will reject its certificate"
     );

@@ -128,6 +128,7 @@ impl TestCluster {
             let directory = tempfile::tempdir().expect("a directory");
             let (initial, snapshots) = (initial.clone(), directory.path().join("member/snapshot"));
             let options = move || RaftOptions {
+                advertised_peer_urls: Vec::new(),
                 own: LocalIdentity {
                     cluster_id: 7,
                     member_id: id,

@@ -9,12 +9,13 @@ use std::fs;
 use std::io::{self, BufRead, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use instar_config::{Config, Environment, OwnCertificate, TransportSecurity, logging};
 use instar_env::Runtime;
 use instar_etcd::member::{EtcdMember, Flags, MemberError};
 use instar_etcd::rehearsal::{Job, Reply, Task};
-use instar_net::tls::{Acceptor, Connector};
+use instar_net::tls::{Acceptor, CertificateFile, Connector};
 use instar_raft::PeerConnector;
 
 use self::comparison::Comparison;
@@ -122,6 +123,16 @@ fn check_start(config: &Config) -> Result<(), Reply> {
         let security = without_new_files(security);
         Acceptor::new(&security, side).map_err(refused)?;
         Connector::new(&security).map_err(refused)?;
+        // etcd's open connections outlive a certificate, and the switch closes them all.
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        for file in CertificateFile::all_of(&security) {
+            if file.expiry().is_some_and(|expiry| expiry <= now.cast_signed()) {
+                let path = file.path().display();
+                return Err(refused(format!(
+                    "the {side} certificate {path} has expired: replace it"
+                )));
+            }
+        }
     }
     Ok(())
 }

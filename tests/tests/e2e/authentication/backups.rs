@@ -90,7 +90,7 @@ pub async fn backups_keep_users(ctx: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// A migration copies users. It changes them later only with `--follow-auth`, and warns otherwise.
+/// A migration copies users. With `--follow-auth=false` it does not change them later, and warns.
 pub async fn migration_keeps_users(ctx: TestContext) -> Result<Verdict> {
     needs_etcd!();
     needs_instar!(ctx, "migration creates Instar data directories");
@@ -114,14 +114,15 @@ pub async fn migration_keeps_users(ctx: TestContext) -> Result<Verdict> {
         Ok::<(), anyhow::Error>(())
     };
     let destination = ctx.directory.join("second");
-    let (second, output) = migrate(&etcd, &destination, &[AS_ROOT], add).await?;
+    let (second, output) =
+        migrate(&etcd, &destination, &[AS_ROOT, "--follow-auth=false"], add).await?;
     ensure!(output.contains("Users or roles of the old cluster have changed"), "{output}");
     let client = second.client(0);
     user_add(("carol", "another")).send(&client.as_user(ROOT.0, ROOT.1).await?).await?;
     let resume = Ctl::instarctl()?.flags(&migrate_arguments(&etcd, &second, false));
-    resume.succeeds(&[AS_ROOT]).await?;
+    resume.succeeds(&[AS_ROOT, "--follow-auth=false"]).await?;
     client.authenticate("carol", "another").await?;
-    resume.succeeds(&[AS_ROOT, "--follow-auth"]).await?;
+    resume.succeeds(&[AS_ROOT]).await?;
     client.authenticate("carol", "hers").await?;
     Ok(Verdict::Passed)
 }

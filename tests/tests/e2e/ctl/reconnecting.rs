@@ -100,7 +100,7 @@ pub async fn lock_exits_when_its_lease_expires(ctx: TestContext) -> Result<Verdi
     let exited = tokio::time::timeout(LOCK_LOSS_TIMEOUT, lock.wait_with_output()).await;
     let output = exited.context("instarctl still holds the lock")??;
     let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.code() == Some(1) && error.contains("session expired"), "{error}");
+    ensure!(output.status.code() == Some(122) && error.contains("lost the lock"), "{error}");
     Ok(Verdict::Passed)
 }
 

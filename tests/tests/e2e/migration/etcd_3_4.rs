@@ -80,10 +80,10 @@ pub async fn etcd_3_4_is_migrated_with_its_users(ctx: TestContext) -> Result<Ver
 
     on_old.with_input("changed\n").succeeds("user passwd alice --interactive=false").await?;
     let again = resume(&old, &new)?.flags(AS_ROOT);
-    let printed = again.succeeds(&[""; 0]).await?;
+    let printed = again.succeeds("--follow-auth=false").await?;
     ensure!(printed.contains(USERS_CHANGED), "{printed}");
     new.client(0).authenticate(ALICE.0, ALICE.1).await?;
-    again.succeeds("--follow-auth").await?;
+    again.succeeds(&[""; 0]).await?;
     new.client(0).authenticate(ALICE.0, "changed").await?;
 
     let flags = [AS_ROOT, "--drop-auth"];
@@ -147,9 +147,9 @@ pub async fn etcd_3_4_is_a_standby_of_instar(ctx: TestContext) -> Result<Verdict
     etcdctl.restore(&new, &backup, &[]).await?;
     new.start_all().await?;
     let migrate = on_old.flags(&["migrate", "--verify-every=1s", &new.members[0].address]);
-    migrate.fails("--follow-auth", "cannot copy passwords to etcd 3.4").await?;
+    migrate.fails(&[""; 0], "cannot copy passwords to etcd 3.4").await?;
 
-    let mut migration = Migration::start(&migrate)?;
+    let mut migration = Migration::start(&migrate.flags("--follow-auth=false"))?;
     let verified = migration.expect_line("HashKV matches at");
     writes::during(&[old.client(0)], ctx.seed, verified).await?;
     migration.finish().await?;

@@ -56,7 +56,7 @@ pub async fn last_step_ends_while_leases_expire(ctx: TestContext) -> Result<Verd
     Ok(Verdict::Passed)
 }
 
-pub async fn modules_and_mounts_are_refused_at_the_start(ctx: TestContext) -> Result<Verdict> {
+pub async fn modules_stay_behind_only_with_consent(ctx: TestContext) -> Result<Verdict> {
     needs_etcd!();
     needs_instar!(ctx);
     let old = ClusterSpec::new(Program::Instar, 1, &ctx.directory.join("old")).start().await?;
@@ -65,10 +65,31 @@ pub async fn modules_and_mounts_are_refused_at_the_start(ctx: TestContext) -> Re
     let pair = Pair::copy(&ctx, old, Program::Instar).await?;
     pair.migrate()?.fails(&[""; 0], "has enabled modules (counter)").await?;
     ctl.of(&pair.new.members[0]).succeeds("module disable counter").await?;
-    pair.migrate()?.succeeds("--until-level").await?;
-    let pair = Pair::copy(&ctx, pair.old, Program::Etcd).await?;
-    pair.migrate()?.fails(&[""; 0], "has mounts (/rpc/)").await?;
+    pair.migrate()?.fails("--until-level", "its mount /rpc/").await?;
     pair.migrate()?.succeeds("--until-level --allow-mounts").await?;
+
+    let pair = Pair::copy(&ctx, pair.old, Program::Etcd).await?;
+    let mut migration = pair.follow(&[]).await?;
+    ctl.of(&pair.old.members[0]).succeeds("tenant create late --max-keys 1").await?;
+    migration.expect_log("the tenant late").await?;
+    migration.interrupt()?;
+    migration.expect_line("Nothing is promoted").await?;
+    pair.old.client(0).put("still", "copied").await?;
+    pair.wait_level().await?;
+    let promote = ctl.flags(&["promote", &pair.new.members[0].address]);
+    promote.fails(&[""; 0], "--allow-mounts").await?;
+    promote.succeeds("--allow-mounts").await?;
+    migration.must_fail(PROMOTED, "is promoted").await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn early_interrupt_is_a_failure(_: TestContext) -> Result<Verdict> {
+    let [old, new, metrics] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
+    let flags = ["migrate", &new, "--keep-waiting", "--listen-metrics", &metrics];
+    let migration = Migration::start(&Ctl::instarctl()?.at(&old).flags(&flags))?;
+    wait_for(&metrics, "/health", &["503"]).await?;
+    migration.interrupt()?;
+    migration.must_fail(5, "nothing is promoted").await?;
     Ok(Verdict::Passed)
 }
 

@@ -5,7 +5,7 @@ use nix::sys::signal::Signal;
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, ClusterSpec, Program};
+use tests::cluster::{Cluster, ClusterSpec, Program, Proxy, Shape};
 use tests::ctl::Ctl;
 use tests::wait::until;
 use tests::watching::{WatchStream, WatchUpdate};
@@ -75,8 +75,8 @@ pub async fn promotion_is_final_and_not_inherited(ctx: TestContext) -> Result<Ve
     migration.signal(Signal::SIGTERM)?;
     migration.expect_line("Switch the clients over").await?;
     let migration = pair.follow(&[]).await?;
-    let before = revision_and_hash(&pair.new.client(0)).await?;
     pair.promote().await?;
+    let before = revision_and_hash(&pair.new.client(0)).await?;
     pair.old.client(0).put("key", "forgotten client").await?;
     migration.must_fail(PROMOTED, "is promoted").await?;
 
@@ -94,10 +94,10 @@ pub async fn promotion_is_final_and_not_inherited(ctx: TestContext) -> Result<Ve
     let next = Pair::copy(&ctx, pair.new, Program::Instar).await?;
     next.follow(&[]).await?.finish().await?;
     let own = next.new.client(0).leases().await?;
-    ensure!(
-        inherited.len() == 2 && own.len() == 1 && !inherited.contains(&own[0]),
-        "{own:x?}, {inherited:x?}"
-    );
+    // The lease of the blocking key is copied like a client's.
+    let own = Vec::from_iter(own.into_iter().filter(|id| !inherited.contains(id)));
+    let kept = next.new.client(0).leases().await?.len() - own.len();
+    ensure!(inherited.len() == 3 && own.len() == 1 && kept == 1, "{own:x?}, {inherited:x?}");
     Migration::start(&next.migrate()?)?.must_fail(PROMOTED, "is promoted").await?;
     Ok(Verdict::Passed)
 }
@@ -145,6 +145,29 @@ pub async fn only_an_incomplete_standby_skips_revisions(ctx: TestContext) -> Res
         }
         old = pair.old;
     }
+    Ok(Verdict::Passed)
+}
+
+/// The link to the standby delays a transaction of the replay until after the promotion.
+pub async fn late_transaction_has_no_effect_after_a_promotion(ctx: TestContext) -> Result<Verdict> {
+    needs_etcd!();
+    needs_instar!(ctx);
+    let pair = Pair::start(&ctx).await?;
+    let (old, new) = (pair.old.client(0), pair.new.client(0));
+    let link = Proxy::start(&pair.new.members[0].address, Shape::default())?;
+    let migrate = Ctl::instarctl()?.of(&pair.old.members[0]).flags(&["migrate", &link.address]);
+    let mut migration = Migration::start(&migrate)?;
+    migration.expect_line("To switch over").await?;
+    // This ends the rest, so that the next transaction is sent at once.
+    old.put("first", "").await?;
+    pair.wait_level().await?;
+    link.set_shape(Shape { delay: std::time::Duration::from_secs(4), ..Shape::default() });
+    old.put("late", "").await?;
+    pair.promote().await?;
+    let before = revision_and_hash(&new).await?;
+    link.set_shape(Shape::default());
+    let ended = migration.child.wait().await?;
+    ensure!(!ended.success() && revision_and_hash(&new).await? == before, "the copy has changed");
     Ok(Verdict::Passed)
 }
 

@@ -258,13 +258,15 @@ pub async fn rehearsal_finds_the_process_or_checks_the_description(
     let lines = variables(member).into_iter().map(|(name, it)| format!("{name}=\"{it}\"\n"));
     let all = String::from_iter(lines);
     fs::write(ctx.directory.join("etcd"), &all)?;
+    fs::write(ctx.directory.join("etcd.env"), &all)?;
     fs::write(ctx.directory.join("partial"), all.replace("ETCD_BCRYPT_COST", "#"))?;
     fs::write(ctx.directory.join("compose.yaml"), "services: {etcd: {}}")?;
     let by_directory = format!("--data-dir={}", text(&member.data_directory));
     for (arguments, parts) in [
         (&*by_directory, [PASSED, "Write pause"]),
-        ("./etcd", [PASSED, "Write pause"]),
-        ("partial", ["Verdict: incomplete", "has a different value for --bcrypt-cost"]),
+        ("--env-file=etcd", [PASSED, "Write pause"]),
+        ("etcd.env", ["Verdict: incomplete", "--env-file"]),
+        ("--env-file=partial", ["Verdict: incomplete", "has a different value for --bcrypt-cost"]),
         ("compose.yaml", ["Verdict: incomplete", "none of etcd's settings"]),
         ("missing", ["Verdict: incomplete", "no such file"]),
         ("--pid=0", ["Verdict: incomplete", "/proc/0/cmdline"]),

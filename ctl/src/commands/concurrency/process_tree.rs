@@ -11,9 +11,11 @@ use std::{fs, io};
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::signal::unix::{self, SignalKind};
 
+use crate::go;
+
 /// The time from SIGTERM to SIGKILL, and from then until the remaining processes are reported.
 const GRACE: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Process {
@@ -57,22 +59,35 @@ impl ProcessTree {
         std::future::pending().await
     }
 
-    /// Sends SIGTERM, and later SIGKILL. Returns the processes that still run, such as those of
-    /// another user.
-    pub async fn stop(&self) -> io::Result<Vec<Pid>> {
+    /// Sends SIGTERM, and SIGKILL after `GRACE` or at `kill_by`, whichever comes first. The error
+    /// says which processes may still run, such as those of another user.
+    pub async fn stop(&self, kill_by: Instant) -> Result<(), String> {
+        match self.signal_all(kill_by.clamp(Instant::now(), Instant::now() + GRACE)).await {
+            Ok(left) if left.is_empty() => Ok(()),
+            Ok(left) => {
+                let ids = Vec::from_iter(left.iter().map(|id| id.as_raw_nonzero().to_string()));
+                Err(format!("these processes did not stop: {}", ids.join(", ")))
+            }
+            Err(error) => Err(format!(
+                "the command may still run: {}",
+                go::path_error("read", "/proc", &error)
+            )),
+        }
+    }
+
+    async fn signal_all(&self, kill_at: Instant) -> io::Result<Vec<Pid>> {
         // A process may have exited meanwhile. One that refuses signals is returned below.
         for id in self.running()? {
             _ = process::kill_process(id, Signal::TERM);
             // A suspended process would not handle it.
             _ = process::kill_process(id, Signal::CONT);
         }
-        let started = Instant::now();
         loop {
             let running = self.running()?;
-            if running.is_empty() || started.elapsed() >= 2 * GRACE {
+            if running.is_empty() || Instant::now() >= kill_at + GRACE {
                 return Ok(running);
             }
-            if started.elapsed() >= GRACE {
+            if Instant::now() >= kill_at {
                 for id in running {
                     _ = process::kill_process(id, Signal::KILL);
                 }
