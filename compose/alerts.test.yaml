@@ -57,6 +57,21 @@ tests:
             exp_annotations:
               summary: No backup was saved, and nothing was archived, for two days.
 
+  - name: history is dropped early
+    interval: 1m
+    input_series:
+      - series: 'instar_early_compactions_total{job="etcd", instance="a"}'
+        values: 0 0 1x5
+      - series: 'instar_early_compactions_total{job="etcd", instance="b"}'
+        values: 3x7
+    alert_rule_test:
+      - alertname: InstarHistoryDroppedEarly
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "warning" }
+            exp_annotations:
+              summary: History was dropped before its retention ended, to stay within the quota.
+
   - name: a member is down
     interval: 1m
     input_series:

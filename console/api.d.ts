@@ -126,6 +126,11 @@ declare namespace Api {
     leader_priority?: number;
     serving?: string;
   };
+  interface ClusterLimits {
+    quota_bytes?: Int;
+    retention?: { period_ns?: Int; revisions?: Int };
+  }
+
   type ClusterStatus = { header: Header; members?: MemberStatus[] };
 
   type LoadMember = { id: Int; error?: string };
@@ -365,6 +370,11 @@ declare namespace Api {
     "Lease/LeaseRevoke": [{ ID: Int }, unknown];
     "Cluster/Status": [Empty, ClusterStatus];
     "Cluster/RevisionTimes": [Empty, { times?: { first: Int; last: Int; time_ms: Int }[] }];
+    "Cluster/Limits": [Empty, { cluster?: ClusterLimits; flags?: ClusterLimits }];
+    "Cluster/SetLimits": [
+      { changes: ClusterLimits; resets_quota: boolean; resets_retention: boolean },
+      unknown,
+    ];
     "Cluster/TransferLeader": [{ target_id: Int }, unknown];
     "Cluster/MemberAdd": [
       { peerURLs: string[]; isLearner: boolean },

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-const FILES: [&str; 19] = [
+const FILES: [&str; 20] = [
     "etcd/api/etcdserverpb/raft_internal.proto",
     "etcd/api/v3electionpb/v3election.proto",
     "etcd/api/v3lockpb/v3lock.proto",
@@ -22,6 +22,7 @@ const FILES: [&str; 19] = [
     "instar/tenant.proto",
     "instar/token.proto",
     "instar/upgrade.proto",
+    "instar/limits.proto",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -52,6 +52,8 @@ pub(crate) const METHODS: &[(&str, Access)] = &[
     ("instar.v1.Browse/Measure", Read),
     ("instar.v1.Cluster/Status", Read),
     ("instar.v1.Cluster/RevisionTimes", Read),
+    ("instar.v1.Cluster/Limits", Read),
+    ("instar.v1.Cluster/SetLimits", Write),
     ("instar.v1.Cluster/AddReplica", Write),
     ("instar.v1.Cluster/TransferLeader", Write),
     ("instar.v1.Load/Top", Read),

@@ -35,6 +35,8 @@ causes! {
     OldAuthRevision ["etcdserver: revision of auth store is old", "auth: revision of auth store is old"];
     UserEmpty ["etcdserver: user name is empty", "auth: user name is empty"] =>
         "authentication is enabled: pass --user NAME[:PASSWORD]";
+    UserExists ["etcdserver: user name already exists"];
+    RoleExists ["etcdserver: role name already exists"];
     UserNotFound ["etcdserver: user name not found"];
     PermissionDenied ["etcdserver: permission denied", "auth: permission denied"];
     RootRoleMissing ["etcdserver: root user does not have root role"];
@@ -44,8 +46,9 @@ causes! {
     LeaseNotFound ["etcdserver: requested lease not found"];
     NoSpace ["etcdserver: mvcc: database space exceeded"] =>
         "a tenant has reached a limit (root sees which in `tenant list`), a disk is full (see `endpoint status`), \
-         or the quota is reached (see `alarm list`). Delete what you do not need (see `top --by size`), compact, \
-         and run `alarm disarm`; on etcd, defragment before that";
+         or the quota is reached (see `alarm list`). For the quota, raise it with `limits set`, or delete what you \
+         do not need (see `top --by size`) and compact, which ends what `undo` can reach. Then run `alarm disarm`; on \
+         etcd, defragment before that";
     BadTransferee ["etcdserver: bad leader transferee"] =>
         "the new leader must be a voter that is serving requests: see `member list` and `endpoint \
          status --cluster`";

@@ -13,7 +13,6 @@ use instar_env::panics;
 // Only the linker uses it.
 use instar_musl as _;
 use instar_offline::{machine_test, module_test, replay};
-use instar_runtime::{BUILT_IN, BuiltInCode};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -125,7 +124,7 @@ fn replay_archive() -> ExitCode {
 }
 
 fn precompile() -> ExitCode {
-    match BuiltInCode::of_process().precompile(BUILT_IN) {
+    match instar_node::open_state::precompile() {
         Ok(path) => print(&format!("{}\n", path.display())),
         Err(error) => {
             print_error(&error);

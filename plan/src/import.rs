@@ -1,6 +1,7 @@
 //! Plans an import or a copy: both write the keys of a source, without their leases.
 
 use bytes::Bytes;
+use instar_config::logging::printable;
 use proto::mvccpb::KeyValue;
 
 use crate::cluster::{Cluster, Refusal};
@@ -153,6 +154,21 @@ impl Import {
         while let Some((key, [wanted, current])) = pairs.next().await? {
             assert!(key.starts_with(prefix), "the source has only keys under the prefix");
             match (wanted, current) {
+                // Skipping it would leave a permanent key with another value.
+                (Some(wanted), Some(current))
+                    if wanted.lease != 0
+                        && !self.drops_leases
+                        && current.lease == 0
+                        && current.value != wanted.value =>
+                {
+                    let why = format!(
+                        "{:.200} had a lease, and the cluster has another value without one",
+                        printable(&key)
+                    );
+                    let advice =
+                        "pass --drop-leases to use the file's value, or delete the key".to_owned();
+                    return Err(Error::File { why, advice });
+                }
                 (Some(wanted), current) => planner.add(self.item(wanted, current.as_ref()))?,
                 (None, Some(current)) if current.lease == 0 => {
                     planner.add(Item::new(key, None, Some(&current)))?

@@ -6,7 +6,7 @@ use crate::instar::v1::ServingState;
 
 impl ServingState {
     /// Every state that a member can report.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Serving,
         Self::NoLeader,
         Self::DiskStalled,
@@ -17,6 +17,7 @@ impl ServingState {
         Self::Damaged,
         Self::Stalled,
         Self::CatchingUp,
+        Self::Compiling,
     ];
 
     /// Whether the member has no fault of its own, so that it could serve and lead.
@@ -29,7 +30,9 @@ impl ServingState {
         match self {
             Self::DiskStalled | Self::DiskFull | Self::NoEntries => false,
             Self::Unknown | Self::Serving | Self::NoLeader | Self::CannotCommit => true,
-            Self::Corrupt | Self::Damaged | Self::Stalled | Self::CatchingUp => true,
+            Self::Corrupt | Self::Damaged | Self::Stalled | Self::CatchingUp | Self::Compiling => {
+                true
+            }
         }
     }
 
@@ -47,6 +50,7 @@ impl ServingState {
             Self::Damaged => "damaged",
             Self::Stalled => "stalled",
             Self::CatchingUp => "catching_up",
+            Self::Compiling => "compiling",
         }
     }
 }

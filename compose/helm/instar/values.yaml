@@ -46,6 +46,9 @@ readReplicas:
 compaction:
   mode: periodic
   retention: auto
+  # Drop history sooner if it would fill the quota. `auto` is true for an installation that is known to
+  # be new, as above, unless its retention is 0.
+  early: auto
 
 # With a Secret here, a Job creates the user root and enables authentication. A newline at the end
 # of the value is part of the password.

@@ -12,7 +12,6 @@ use instar_archive::{Target, format_time};
 use instar_config::logging::printable;
 use instar_plan::read::{Span, prefix_span};
 
-use super::archive::job::Replayer;
 use super::support::moment;
 use super::support::past_events::{self, End, check_revision};
 use super::support::progress::connect_for_long_request;
@@ -21,6 +20,7 @@ use super::support::text_table::text_table;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::command_line::bytes::to_bytes;
+use crate::commands::support::replayer::Replayer;
 use crate::failure::Failure;
 use crate::output::{Format, line};
 

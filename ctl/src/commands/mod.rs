@@ -17,6 +17,7 @@ pub mod machine;
 pub mod migrate;
 pub mod module;
 pub mod offline;
+pub mod provision;
 pub mod rehearse;
 pub mod shell;
 pub mod snapshot;

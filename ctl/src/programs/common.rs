@@ -29,3 +29,24 @@ pub const HELP: Command = Command::new("help", "[command]", "Prints help for a c
     .group(UTILITY)
     .flags(&[flag("man", Kind::Bool, "", "print a man page of all commands")])
     .run(|invocation| Box::pin(help::run(invocation)));
+
+pub const CLUSTER: Flag = flag(
+    "cluster",
+    Kind::Text,
+    "",
+    "only the history whose name or ID in `archive status` begins with this",
+);
+
+pub const CREDENTIALS: Flag = flag(
+    "instance-credentials",
+    Kind::Bool,
+    "",
+    "get credentials for S3 from the cloud's metadata service, if the AWS_ variables have none",
+);
+
+pub const SERVER: Flag = flag(
+    "server",
+    Kind::Text,
+    "",
+    "path of the instar binary; by default next to this binary, or in PATH",
+);

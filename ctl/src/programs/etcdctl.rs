@@ -111,12 +111,15 @@ const TXN: Command = Command::new(
 const COMPACTION: Command =
     Command::new("compaction", "[options] <revision>", "Discards the history before a revision")
         .group(KV)
-        .flags(&[flag(
-            "physical",
-            Kind::Bool,
-            "",
-            "wait until the old revisions are physically removed",
-        )])
+        .flags(&[
+            flag("physical", Kind::Bool, "", "wait until the old revisions are physically removed"),
+            flag(
+                "keep",
+                Kind::Duration,
+                "",
+                "instead of a revision: keep the history of this time; 0s keeps none",
+            ),
+        ])
         .run(|invocation| Box::pin(compaction::run(invocation)));
 
 const LEASE: Command = Command::new(

@@ -1,6 +1,6 @@
 //! etcdutl's commands, which work on files without a server.
 
-use super::common::{COMPLETION, HELP, VERSION, WRITE_OUT};
+use super::common::{CLUSTER, COMPLETION, CREDENTIALS, HELP, SERVER, VERSION, WRITE_OUT};
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::offline::{data_directory, hashkv};
 use crate::commands::snapshot::{restore, status};
@@ -58,11 +58,22 @@ pub const IDENTITY: Flag =
 /// The defaults match the server's: a single-member cluster on localhost.
 pub const SNAPSHOT_RESTORE: Command = Command::new(
     "restore",
-    "<filename> --data-dir {output dir} [options]",
+    "<filename or archive URL> --data-dir {output dir} [options]",
     "Restores a snapshot into the data directory of one member of a new cluster",
 )
 .flags(&[
     flag("data-dir", Kind::Text, "", "data directory to create; {name}.etcd by default"),
+    flag(
+        "config-file",
+        Kind::Text,
+        "",
+        "take the name, the data directory and the cluster from this member's configuration file",
+    ),
+    flag("to-rev", Kind::Unsigned, "", "from an archive: the revision to restore"),
+    flag("to-time", Kind::Text, "", "from an archive: the time to restore"),
+    CLUSTER,
+    CREDENTIALS,
+    SERVER,
     flag("wal-dir", Kind::Text, "", "no effect: pass --wal-dir to the server instead"),
     INITIAL_CLUSTER,
     INITIAL_CLUSTER_TOKEN,

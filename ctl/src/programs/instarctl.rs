@@ -1,7 +1,9 @@
 //! instarctl's commands: those of etcdctl and etcdutl, plus Instar's own.
 
+use super::common::SERVER;
 use super::machine::MACHINE;
-use super::module::{MODULE, SERVER};
+use super::module::MODULE;
+use super::production::{INIT, LIMITS, PROVISION};
 use super::recovery::{ARCHIVE, HISTORY, UNDO};
 use super::tenant::TENANT;
 use super::{etcdctl, etcdutl};
@@ -206,7 +208,7 @@ const REHEARSE: Command = Command::new(
 const DOCTOR: Command =
     Command::new("doctor", "", "Checks this host and the cluster, and suggests fixes")
         .group(etcdctl::MAINTENANCE)
-        .flags(&[flag("data-dir", Kind::Text, ".", "writable directory on the disk to check")])
+        .flags(&[flag("data-dir", Kind::Text, ".", "writable directory on the disk to check"), flag("production", Kind::Bool, "", "check the production checklist; unless false, that also happens if a member listens beyond loopback")])
         .run(|invocation| Box::pin(doctor::run(invocation)));
 
 const CONSOLE: Command = Command::new(
@@ -268,9 +270,9 @@ const UPGRADE: Command =
             .run(|invocation| Box::pin(upgrade::finalise(invocation))),
         ]);
 
-static ALL: [Command; etcdctl::COMMANDS + 17] = {
+static ALL: [Command; etcdctl::COMMANDS + 20] = {
     let commands = etcdctl::commands(DEL.flags(DEL_FLAGS), DEFRAG);
-    let mut all = [HASHKV; etcdctl::COMMANDS + 17];
+    let mut all = [HASHKV; etcdctl::COMMANDS + 20];
     all[etcdctl::COMMANDS + 1] = MIGRATE;
     all[etcdctl::COMMANDS + 2] = DOCTOR;
     all[etcdctl::COMMANDS + 3] = MACHINE;
@@ -292,5 +294,8 @@ static ALL: [Command; etcdctl::COMMANDS + 17] = {
         all[at] = commands[at];
         at += 1;
     }
+    all[etcdctl::COMMANDS + 17] = INIT;
+    all[etcdctl::COMMANDS + 18] = PROVISION;
+    all[etcdctl::COMMANDS + 19] = LIMITS;
     all
 };

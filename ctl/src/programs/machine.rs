@@ -1,9 +1,9 @@
 //! The `machine` commands.
 
+use super::common::{CLUSTER, CREDENTIALS, SERVER};
 use super::etcdctl;
 use super::etcdutl::IDENTITY;
-use super::module::{OUTPUT, SERVER};
-use super::recovery::{CLUSTER, CREDENTIALS};
+use super::module::OUTPUT;
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::machine;
 use crate::commands::support::child_process::server_program;

@@ -6,6 +6,7 @@ mod etcdutl;
 mod instarctl;
 mod machine;
 mod module;
+mod production;
 mod recovery;
 mod tenant;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The commands under `instarctl module`.
 
+use super::common::SERVER;
 use super::etcdctl;
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::kv::definitions::CONSISTENCY;
@@ -78,13 +79,6 @@ const AS: Flag = flag(
     Kind::Text,
     "",
     "name for a separate instance, with its own data, grants and settings",
-);
-
-pub(super) const SERVER: Flag = flag(
-    "server",
-    Kind::Text,
-    "",
-    "path of the instar binary; by default next to this binary, or in PATH",
 );
 
 pub const MODULE: Command = Command::new(

@@ -1,7 +1,7 @@
 //! The commands that recover from a mistake or a loss: `history`, `undo` and `archive`.
 
+use super::common::{CLUSTER, CREDENTIALS, SERVER};
 use super::etcdutl::IDENTITY;
-use super::module::SERVER;
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::support::bulk;
 use crate::commands::{archive, history, undo};
@@ -76,18 +76,6 @@ pub const UNDO: Command =
         .takes_bytes()
         .run(|invocation| Box::pin(undo::run(invocation)));
 
-pub const CLUSTER: Flag = flag(
-    "cluster",
-    Kind::Text,
-    "",
-    "only the history whose name or ID in `archive status` begins with this",
-);
-pub const CREDENTIALS: Flag = flag(
-    "instance-credentials",
-    Kind::Bool,
-    "",
-    "get credentials for S3 from the cloud's metadata service, if the AWS_ variables have none",
-);
 const FROM_ARCHIVE: Flag =
     flag("from-archive", Kind::Text, "", "read the past from the archive at this URL");
 

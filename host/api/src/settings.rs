@@ -15,8 +15,6 @@ pub struct Settings {
     pub max_request_bytes: u32,
     /// The budget for messages larger than a call's window that are being received or processed.
     pub large_messages_bytes: usize,
-    /// The flag's value; 0 means etcd's default.
-    pub quota_backend_bytes: i64,
     /// The interval at which a stream that requires a leader checks for one.
     pub election_timeout: Duration,
     pub http: HttpConfig,

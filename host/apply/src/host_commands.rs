@@ -16,7 +16,7 @@ use proto::instar::log::host_command::Kind;
 use super::command::{CommandContext, Failed, unknown_command};
 use super::machine::{commands as machine_commands, environment, schema, upgrade};
 use super::module::{commands as module_commands, former_mounts, missed, removal};
-use super::{auth_state, component_gc, sign_outs, uploads};
+use super::{auth_state, cluster_limits, component_gc, sign_outs, uploads};
 
 /// Executes a host command. A rejected command writes nothing.
 pub fn execute(
@@ -59,6 +59,7 @@ fn try_execute(
         Kind::RemoveComponentStep(step) => component_gc::execute_step(&step, overlay),
         Kind::PutTokenKey(key) => auth_state::put_token_key(&key, overlay),
         Kind::SignOut(sign_out) => sign_outs::execute(sign_out, overlay),
+        Kind::SetLimits(limits) => Ok(cluster_limits::set(limits, overlay)?),
         // The history is no row: the `Applier` records it with the membership.
         Kind::BeginHistory(_) => Ok(()),
         // These run guest code, so `dispatch` executes them.

@@ -14,6 +14,7 @@ pub mod active;
 mod applier;
 pub mod auth_state;
 mod change_log;
+mod cluster_limits;
 pub mod command;
 mod compile;
 pub mod component_gc;
@@ -53,6 +54,7 @@ pub use auth_state::{
     TokenKey, is_enabled as is_authentication_enabled,
     is_known_everywhere as is_authentication_known, is_known_to as knows_authentication, token_key,
 };
+pub use cluster_limits::cluster_limits;
 pub use deferred_reads::complete_response;
 pub use digests::DigestComparison;
 pub use events::event::{REVISION_KEY_BYTES, WatchEvent};

@@ -9,6 +9,7 @@ mod finding;
 mod load;
 mod members;
 mod network;
+pub mod production;
 mod settings;
 mod tenants;
 mod zones;

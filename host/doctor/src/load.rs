@@ -221,7 +221,7 @@ pub fn space(
         ),
         if total.history_bytes > total.live_bytes && has_retention {
             "most of the data is history that auto-compaction still keeps: run `compaction` with the \
-             current revision, and shorten --auto-compaction-retention or raise --quota-backend-bytes"
+             current revision, and shorten the retention or raise the quota with `limits set`"
         } else if total.history_bytes > total.live_bytes {
             "most of the data is history: run `compaction` with the current revision, and set \
              --auto-compaction-retention; `top --by size` has the details"

@@ -158,7 +158,7 @@ fn quota(cluster: &ClusterStatus) -> Option<Finding> {
         Some((status.db_size_in_use.saturating_mul(100) / status.db_size_quota, name(member)))
     };
     let (share, name) = cluster.members.iter().filter_map(share).max()?;
-    let advice = "delete keys and compact, or restart with a larger --quota-backend-bytes";
+    let advice = "delete keys and compact, or raise the quota: `limits set --quota`, or on etcd --quota-backend-bytes";
     Some(Finding::Problem(format!("{name}: {share} % of the quota is used"), advice))
 }
 

@@ -45,7 +45,7 @@ pub(crate) fn quotas(cluster: &pb::ClusterStatus) -> Option<Finding> {
     ))
 }
 
-fn describe_retention(retention: &pb::Retention) -> String {
+pub(crate) fn describe_retention(retention: &pb::Retention) -> String {
     match (retention.period_ns, retention.revisions) {
         (0, 0) => "off".to_owned(),
         (0, revisions) => format!("{revisions} revisions"),

@@ -20,3 +20,25 @@ pub fn renamed(component: &[u8], name: &str) -> Vec<u8> {
 pub fn original<'c>(component: &'c [u8], name: &str) -> Option<&'c [u8]> {
     component.strip_suffix(&renamed(&[], name)[..])
 }
+
+/// Whether these bytes are only what [`renamed`] appends.
+pub(crate) fn is_name_section(bytes: &[u8]) -> bool {
+    let name = bytes.get(renamed(&[], "").len()..).and_then(|name| str::from_utf8(name).ok());
+    name.is_some_and(|name| name.len() <= MACHINE_NAME_BYTES && renamed(&[], name) == bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{LIBRARY, is_standard};
+
+    #[test]
+    fn only_a_name_may_be_added_to_a_standard_module() {
+        let component = LIBRARY[0].component;
+        let instance = renamed(component, "mail");
+        assert!(is_standard(component) && is_standard(&instance));
+        for other in [&component[1..], &[component, &[1, 0]].concat(), &renamed(&instance, "a")] {
+            assert!(!is_standard(other));
+        }
+    }
+}

@@ -13,6 +13,12 @@ pub fn released(digest: &str) -> Option<&'static str> {
     RELEASED.lines().find_map(|line| line.strip_prefix(digest)?.split_whitespace().next())
 }
 
+/// Whether a component is one of this binary's standard modules, under its own name or as an instance.
+pub fn is_standard(component: &[u8]) -> bool {
+    let mut additions = LIBRARY.iter().filter_map(|it| component.strip_prefix(it.component));
+    additions.any(|added| added.is_empty() || instance::is_name_section(added))
+}
+
 pub fn find(name: &str) -> Option<&'static Shipped> {
     LIBRARY.iter().find(|shipped| shipped.name == name)
 }

@@ -121,6 +121,8 @@ impl Watches {
 /// Occasional operations, requested by operators or peers.
 pub struct Maintenance {
     pub compactions: IntCounter,
+    pub early_compactions: IntCounter,
+    pub live_bytes: IntGauge,
     pub hash_seconds: Histogram,
     pub hash_rev_seconds: Histogram,
     pub defragment_seconds: Histogram,
@@ -176,6 +178,14 @@ impl Maintenance {
     pub(super) fn new(to: &mut Registrar) -> Maintenance {
         Maintenance {
             compactions: to.counter("instar_compactions_total", "Number of compactions started."),
+            early_compactions: to.counter(
+                "instar_early_compactions_total",
+                "Number of times this member dropped history before its retention ended, to stay within the quota.",
+            ),
+            live_bytes: to.gauge(
+                "instar_live_bytes",
+                "The size in use without the history, within 1 % of that size. It is measured in the background after a scrape, and less often in a large store.",
+            ),
             hash_seconds: to.histogram(
                 "etcd_mvcc_hash_duration_seconds",
                 "The latency distribution of storage hash operation.",

@@ -4,6 +4,8 @@
 //! leader compacts, and not while a compaction is in progress: a state machine before 1.0.4 would
 //! restart its scan, so with a short period none would ever reach the last keys.
 
+pub mod early;
+pub mod history_size;
 mod periodic;
 mod samples_file;
 
@@ -11,7 +13,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::AutoCompaction;
 use instar_storage::Views;
 use tokio::time::Instant;
 
@@ -25,18 +26,26 @@ const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const COMPACTED_CODE: u32 = 11;
 
 /// Runs on the Raft runtime until it shuts down. `directory` holds the member's files.
-pub async fn run(config: AutoCompaction, directory: PathBuf, node: Arc<Node>, views: Views) {
-    match config {
-        AutoCompaction::Periodic(period) => keep_period(period, directory, &node, &views).await,
-        AutoCompaction::Revision(retention) => keep_revisions(retention, &node, &views).await,
+pub async fn run(directory: PathBuf, node: Arc<Node>, views: Views) {
+    // The log may hold a longer retention than the state that this member has started with.
+    node.own_handle().retry_read_index().await;
+    node.reload_limits();
+    loop {
+        let retention = node.limits.retention();
+        let period = Duration::from_nanos(retention.period_ns);
+        tokio::select! {
+            biased;
+            () = node.limits.retention_changed(retention) => {}
+            () = keep_period(period, directory.clone(), &node, &views), if !period.is_zero() => {}
+            () = keep_revisions(retention.revisions, &node, &views), if retention.revisions > 0 => {}
+        }
     }
 }
 
 async fn keep_period(period: Duration, directory: PathBuf, node: &Node, views: &Views) {
     let started = Instant::now();
     let (mut file, saved) = SamplesFile::open(directory).await;
-    // Until the log is replayed, a saved revision may be missing without being lost.
-    node.own_handle().retry_read_index().await;
+    // The log is replayed, so a saved revision that is missing has been lost.
     let mut schedule = Schedule::new(period, saved, revision(views));
     loop {
         // The revision is read before the time, so that its age is never too high.
@@ -72,9 +81,11 @@ fn revision_due(current: i64, retention: i64, compacted: i64) -> Option<i64> {
 
 /// Returns whether the revision is compacted now. Only the leader tries.
 async fn try_compact(revision: i64, node: &Node, views: &Views) -> bool {
-    if !node.status.leader.leads() || is_compacting(node, views) {
-        return false;
-    }
+    node.status.leader.leads() && !is_compacting(node, views) && compact(revision, node).await
+}
+
+/// Returns whether the revision is compacted now.
+async fn compact(revision: i64, node: &Node) -> bool {
     match node.own_handle().propose(kv_requests::compact(revision)).await {
         Ok(outcome) => match outcome.response {
             Err(refusal) if refusal.code != COMPACTED_CODE => {

@@ -8,7 +8,7 @@ use proto::etcdserverpb::{self as pb, InternalRaftRequest};
 use proto::instar::kv;
 use proto::{Alarm, AlarmKind};
 
-fn etcd(request: InternalRaftRequest) -> Bytes {
+pub(crate) fn etcd(request: InternalRaftRequest) -> Bytes {
     internal_request(kv::request::Kind::Etcd(request))
 }
 

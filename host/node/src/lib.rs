@@ -9,6 +9,7 @@ pub mod auto_defragment;
 pub mod auto_disarm;
 pub mod background;
 pub mod backup;
+mod compiling;
 pub mod defragment;
 pub mod history;
 pub mod integrity;
@@ -17,6 +18,7 @@ pub(crate) mod leader_tasks;
 pub mod lease;
 pub(crate) mod lease_queries;
 mod limits;
+pub mod live_limits;
 pub mod load;
 pub(crate) mod local_queries;
 pub mod lost_writes_alarm;
@@ -25,6 +27,7 @@ pub mod open_state;
 mod peer_handler;
 mod peer_queries;
 pub(crate) mod prepare;
+mod required_auth;
 pub mod revision_times;
 mod rollback_check;
 pub mod scheduler;
@@ -37,7 +40,7 @@ pub mod upload;
 pub mod watch;
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -60,15 +63,19 @@ use instar_raft::{
     Consensus, ConsensusBuilder, MemberStatus, PeerListener, RaftOptions, RepairError, StartError,
 };
 use instar_runtime::{ComponentRegistry, Outcome};
-use instar_storage::{Log, LogState};
+use instar_storage::{Log, LogState, Views};
 pub use lease_queries::{PeerTtlBatch, Ttl, TtlBatch, TtlRequest, TtlResponse, Ttls};
 pub use local_queries::LocalQueries;
 use parking_lot::Mutex;
 pub use peer_handler::{LoadRequests, StatusRequests};
 use tokio::sync::mpsc;
 
+use self::auto_compaction::early::EarlyCompaction;
+use self::auto_compaction::history_size::LiveBytesMeter;
+use self::backup::LastBackup;
 use self::defragment::{DefragmentError, Pace};
 use self::leader_tasks::LeaderTasks;
+use self::live_limits::LiveLimits;
 use self::peer_handler::NodePeerHandler;
 use self::prepare::Preparer;
 use self::upgrade::Upgrade;
@@ -79,6 +86,8 @@ pub struct NodeOptions {
     /// Entries that take longer than this to apply are logged.
     pub slow_apply: Duration,
     pub upgrade: upgrade::Settings,
+    /// `None` if it is not known.
+    pub memory_bytes: Option<u64>,
 }
 
 /// A running member: consensus, the apply thread and the background tasks.
@@ -92,6 +101,12 @@ pub struct Node {
     pub waiters: Arc<Waiters>,
     pub times: Arc<RevisionTimes>,
     pub upgrade: Arc<Upgrade>,
+    pub limits: Arc<LiveLimits>,
+    pub last_backup: Arc<LastBackup>,
+    /// Set with `--early-compaction`.
+    pub early_compaction: OnceLock<EarlyCompaction>,
+    pub live_bytes: LiveBytesMeter,
+    views: Views,
     /// Taken when the member stops, which ends the thread.
     apply: Mutex<Option<ApplyThread>>,
     digests: Arc<RecentDigests>,
@@ -112,7 +127,7 @@ impl Node {
     /// Starts the apply thread, consensus and the background tasks, in that order. Must be called
     /// on the Raft runtime.
     pub async fn start(
-        options: NodeOptions,
+        mut options: NodeOptions,
         log: (Log, LogState),
         replica: RecoveredState,
         observers: Vec<Arc<dyn Observer>>,
@@ -127,12 +142,22 @@ impl Node {
         let module_timers = module_timers::ModuleTimers::new(shared, views.clone());
         let first_machine = machines.first().unwrap_or_default();
         let origin = upgrade::Origin::of(builder.options(), shared, &log_state, &first_machine);
+        let live_limits = options.upgrade.start_flags.limits.clone();
+        live_limits.reload(&views, &status.budget);
+        let last_backup = Arc::new(LastBackup::open(&directory));
+        options.upgrade.start_flags.last_backup = Some(last_backup.clone());
         let upgrade = Upgrade::start(shared, &views, &machines, origin, options.upgrade);
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
         let outputs = applier.outputs().clone();
         let ApplyOutputs { digests, feed, shadows, upload_views, mounts, waiters, times } = outputs;
         let (apply, thread) = ApplyThread::start(applier)?;
-        let preparer = Preparer::new(shared, machines.clone(), views.clone(), upload_views);
+        let preparer = Preparer::new(
+            shared,
+            machines.clone(),
+            views.clone(),
+            upload_views,
+            options.memory_bytes,
+        );
 
         let (peer_lease_sender, peer_ttl_batches) = mpsc::channel(limits::PEER_TTL_BATCHES);
         let (status_sender, status_requests) = mpsc::channel(limits::PEER_STATUS_REQUESTS);
@@ -157,7 +182,8 @@ impl Node {
         tokio::spawn(lease_queries::run(raft.leader_client(), timeout, lease_requests));
         tokio::spawn(preparer.run());
         tokio::spawn(module_timers.run());
-        spawn_machine_tasks(views, &machines, &status, handles.own());
+        tokio::spawn(live_limits.clone().follow(views.clone(), status.budget.clone()));
+        spawn_machine_tasks(views.clone(), &machines, &status, handles.own());
 
         Ok(Arc::new(Self {
             raft,
@@ -172,6 +198,11 @@ impl Node {
             waiters,
             times,
             upgrade,
+            limits: live_limits,
+            last_backup,
+            early_compaction: OnceLock::new(),
+            live_bytes: LiveBytesMeter::default(),
+            views,
             directory,
             handles,
             threads: Mutex::new(vec![log_thread, thread]),
@@ -237,6 +268,16 @@ impl Node {
         self.raft.wait_vote().await;
         history::wait_begun(&self.status).await;
         self.upgrade.finish_start().await;
+    }
+
+    /// Returns once authentication is on. Call it after `ready`.
+    pub async fn require_authentication(&self) {
+        required_auth::turn_on(self, &self.views).await;
+    }
+
+    /// Adopts the limits in this member's latest state.
+    pub fn reload_limits(&self) {
+        self.limits.reload(&self.views, &self.status.budget);
     }
 
     /// Compares this member's state digests with those of the voters.
@@ -319,12 +360,13 @@ impl Node {
 
 /// Starts the tasks that propose entries for the state machine.
 fn spawn_machine_tasks(
-    views: instar_storage::Views,
+    views: Views,
     machines: &Arc<ComponentRegistry>,
     status: &Arc<MemberStatus>,
     handle: Arc<Handle>,
 ) {
     tokio::spawn(auto_rollback::roll_back_on_query_fault(machines.clone(), handle.clone()));
+    tokio::spawn(compiling::report(machines.compiling(), status.clone()));
     tokio::spawn(rollback_check::run(
         views.clone(),
         machines.clone(),

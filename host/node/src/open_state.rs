@@ -9,7 +9,9 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use instar_apply::RecoveredState;
 use instar_config::Caches;
-use instar_runtime::{BUILT_IN, BuiltInCode, ComponentRegistry, Runtime, RuntimeError};
+use instar_runtime::{
+    BUILT_IN, BuiltInCode, ComponentRegistry, PrecompileError, Runtime, RuntimeError,
+};
 use instar_storage::{
     DataDir, DataDirError, DiskBudget, REPLACE_MEMBER, State, StorageError, files,
 };
@@ -29,6 +31,16 @@ pub enum OpenError {
     Machine(#[from] RuntimeError),
 }
 
+/// Compiles the built-in state machine and the standard modules to files next to the executable. Returns
+/// the file of the state machine.
+pub fn precompile() -> Result<PathBuf, PrecompileError> {
+    let places = BuiltInCode::of_process();
+    let path = places.precompile(BUILT_IN)?.to_owned();
+    let runtime = Runtime::new(None).map_err(|error| PrecompileError::Compile(error.into()))?;
+    let modules = instar_library::LIBRARY.iter().map(|it| it.component);
+    runtime.with_built_in(places).precompile_modules(modules).map(|()| path)
+}
+
 /// Opens the state. Open the log first, so that a damaged log leaves the state untouched. Compiled
 /// components are cached in the data directory, or in `shared_cache` if given, which also takes the
 /// place of the user's cache.
@@ -45,6 +57,7 @@ pub fn open(
             .with_built_in(BuiltInCode { user_cache: None, ..built_in }),
         None => Runtime::new(Some(data.machines()))?.with_built_in(built_in),
     };
+    let runtime = runtime.with_standard_modules(instar_library::is_standard);
     let kept = data.first_machine()?.map(Bytes::from);
     // The first state machine supplies the tables for a state that declares none.
     let machine = match kept.as_ref().map(|component| runtime.load(component)) {

@@ -1,13 +1,20 @@
 //! Reports, for `doctor`, the flags that would matter if this member were restarted now.
 
-use instar_config::{AutoCompaction, InitialMember, Url};
+use std::sync::Arc;
+
+use instar_config::{InitialMember, Url};
 use instar_raft::MemberRecord;
 use proto::instar::v1 as pb;
+
+use crate::backup::LastBackup;
+use crate::live_limits::LiveLimits;
 
 #[derive(Debug, Clone, Default)]
 pub struct StartFlags {
     pub forces_new_cluster: bool,
-    pub auto_compaction: Option<AutoCompaction>,
+    pub limits: Arc<LiveLimits>,
+    pub safeguards: pb::Safeguards,
+    pub last_backup: Option<Arc<LastBackup>>,
     /// `--initial-cluster`, if the member runs with `--auto-join`. Otherwise it is never read again.
     pub listed_members: Option<Vec<InitialMember>>,
     pub unsafe_settings: Vec<String>,
@@ -22,23 +29,14 @@ impl StartFlags {
             self.listed_members.as_ref().is_none_or(|listed| listed.iter().any(has_url))
         };
         let voters = members.iter().filter(|member| !member.is_learner && !member.name.is_empty());
+        let has_sent_backup = self.last_backup.as_ref().is_some_and(|it| it.has_sent());
         pb::StartFlags {
             forces_new_cluster: self.forces_new_cluster,
-            has_auto_compaction: self.auto_compaction.is_some(),
-            retention: Some(self.retention()),
+            has_auto_compaction: self.limits.retention() != pb::Retention::default(),
+            retention: Some(self.limits.retention()),
+            safeguards: Some(pb::Safeguards { has_sent_backup, ..self.safeguards }),
             unsafe_settings: self.unsafe_settings.clone(),
             unlisted_voters: voters.filter(|it| !is_listed(it)).map(|it| it.name.clone()).collect(),
-        }
-    }
-
-    fn retention(&self) -> pb::Retention {
-        match self.auto_compaction {
-            None => pb::Retention::default(),
-            Some(AutoCompaction::Periodic(period)) => {
-                let period_ns = u64::try_from(period.as_nanos()).unwrap_or(u64::MAX);
-                pb::Retention { period_ns, revisions: 0 }
-            }
-            Some(AutoCompaction::Revision(revisions)) => pb::Retention { period_ns: 0, revisions },
         }
     }
 }

@@ -106,8 +106,8 @@ pub const COMPILATIONS: usize = 8;
 /// How long a process waits for another that compiles the same component into a shared cache. Then
 /// it compiles the component itself.
 pub const COMPILE_LOCK_WAIT: std::time::Duration = std::time::Duration::from_secs(10);
-/// Files in a user's cache of the built-in state machine: two per build of the server. The oldest
-/// are deleted.
-pub const USER_CACHE_FILES: usize = 8;
+/// Files in a user's cache of built-in code: up to ten per build of the server. The oldest are
+/// deleted.
+pub const USER_CACHE_FILES: usize = 24;
 /// The length at which a guest's log line is truncated.
 pub const MACHINE_LOG_LINE_BYTES: usize = 1 << 10;

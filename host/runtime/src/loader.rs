@@ -19,7 +19,7 @@ use super::engine::validate::{check_limits, check_preamble};
 use super::engine::{self, GuestKind, cache, compile_component};
 use super::machine::{self, Linkers, Machine};
 use super::module::{Code, Module, Program, Telemetry, v1, v2};
-use super::{BUILT_IN, Budgets, BuiltInCode, LocalFailure, RuntimeError};
+use super::{BUILT_IN, Budgets, BuiltInCode, LocalFailure, PrecompileError, RuntimeError};
 use crate::limits::{COMPONENT_BYTES, MACHINE_MEMORY_BYTES, MODULE_MEMORY_BYTES};
 
 /// The engines and linkers of one ruleset.
@@ -53,6 +53,8 @@ pub struct Runtime {
     cache_dir: Option<PathBuf>,
     cache_access: Access,
     built_in: BuiltInCode,
+    /// Whether a module's code belongs in the places of `built_in`.
+    is_standard: fn(&[u8]) -> bool,
     budgets: Budgets,
 }
 
@@ -80,6 +82,26 @@ impl Runtime {
         Runtime { built_in, ..self }
     }
 
+    /// Also looks there for the modules that `is_standard` accepts.
+    #[must_use]
+    pub fn with_standard_modules(self, is_standard: fn(&[u8]) -> bool) -> Self {
+        Runtime { is_standard, ..self }
+    }
+
+    /// Writes the code of the standard modules next to the executable.
+    pub fn precompile_modules<'a>(
+        &self,
+        components: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<(), PrecompileError> {
+        let validator = &self.engines[Ruleset::Original as usize].module;
+        let prepare = |core| v2::prepare(validator, core, self.preferred);
+        let rewritten: Result<Vec<_>, _> =
+            components.filter_map(v2::core_module).map(prepare).collect();
+        let rewritten = rewritten.map_err(|error| PrecompileError::Compile(error.into()))?;
+        let engine = &self.engines[self.preferred as usize].instrumented;
+        self.built_in.precompile_modules(engine, self.preferred, &rewritten)
+    }
+
     /// Like [`Self::new`], with custom budgets. For tests, where exhausting the pinned ones would
     /// take too long.
     pub fn with_budgets(
@@ -92,6 +114,7 @@ impl Runtime {
             cache_dir,
             cache_access: Access::Exclusive,
             built_in: BuiltInCode::default(),
+            is_standard: |_| false,
             budgets,
         })
     }
@@ -156,7 +179,13 @@ impl Runtime {
         };
         let validator = &self.engines[Ruleset::Original as usize].module;
         let rewritten = v2::prepare(validator, core, ruleset)?;
-        let compile = || wasmtime::Module::from_binary(instrumented, &rewritten);
+        let compile = || {
+            if (self.is_standard)(component) {
+                self.built_in.load_module(instrumented, ruleset, &rewritten)
+            } else {
+                wasmtime::Module::from_binary(instrumented, &rewritten)
+            }
+        };
         let compiled = self.cached(instrumented, digest, ruleset, xxh3_64(&rewritten), compile)?;
         Ok(Program::V2(v2::Program::new(&compiled, ruleset)?))
     }

@@ -37,6 +37,8 @@ pub struct ComponentRegistry {
     failing: watch::Sender<Option<[u8; 32]>>,
     modules: Mutex<BTreeMap<[u8; 32], Module>>,
     telemetry: Arc<Telemetry>,
+    /// The stored components that are being compiled.
+    compiling: watch::Sender<usize>,
     /// The component that the log starts with, if known.
     first: Option<Bytes>,
     /// The first and the built-in component, by digest. Cached because hashing takes milliseconds.
@@ -63,6 +65,7 @@ impl ComponentRegistry {
             failing: watch::Sender::new(None),
             modules: Mutex::default(),
             telemetry: Arc::default(),
+            compiling: watch::Sender::new(0),
             first,
             bundled,
             #[cfg(any(test, feature = "testing"))]
@@ -152,7 +155,7 @@ impl ComponentRegistry {
     /// Compiles a component that the cluster already runs, on the calling thread. Takes about a
     /// second.
     pub fn compile(&self, component: &[u8]) -> Result<Machine, RuntimeError> {
-        let machine = self.runtime.load(component)?;
+        let machine = self.counted(|| self.runtime.load(component))?;
         #[cfg(any(test, feature = "testing"))]
         if *self.forbidden.lock() == Some(machine.digest()) {
             return Err(RuntimeError::Engine("a test forbids it".to_owned()));
@@ -182,9 +185,21 @@ impl ComponentRegistry {
 
     /// Like [`Self::compile`], for a module.
     pub fn compile_module(&self, component: &[u8]) -> Result<Module, RuntimeError> {
-        let module = self.runtime.load_module(component, &self.telemetry)?;
+        let module = self.counted(|| self.runtime.load_module(component, &self.telemetry))?;
         self.modules.lock().insert(module.digest(), module.clone());
         Ok(module)
+    }
+
+    /// The number of stored components that are being compiled. Uploads do not count.
+    pub fn compiling(&self) -> watch::Receiver<usize> {
+        self.compiling.subscribe()
+    }
+
+    fn counted<T>(&self, compile: impl FnOnce() -> T) -> T {
+        self.compiling.send_modify(|count| *count += 1);
+        let compiled = std::panic::catch_unwind(std::panic::AssertUnwindSafe(compile));
+        self.compiling.send_modify(|count| *count -= 1);
+        compiled.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
     /// Resource usage and log lines of modules on this member.

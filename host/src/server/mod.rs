@@ -176,7 +176,6 @@ fn serve(
     let shared = Shared {
         node: raft.node().clone(),
         archive: archiver.as_ref().map(|archiver| archiver.progress()),
-        last_backup: Arc::new(instar_node::backup::LastBackup::open(data.files())),
         views,
         scheduler: new_scheduler(config, raft.node(), request_timeout),
         machines: machines.clone(),
@@ -311,7 +310,12 @@ fn wait_for_exit(
         let stop_signal = signals.listen()?;
         let was_ready = Cell::new(false);
         let ready = async {
-            let mut ready = pin!(node.ready());
+            let mut ready = pin!(async {
+                node.ready().await;
+                if config.auth.is_required {
+                    node.require_authentication().await;
+                }
+            });
             tokio::select! {
                 () = &mut ready => {}
                 // This may last, so let clients connect and see the reason.

@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::{ClusterState, Config, Discovery};
+use instar_config::{ClusterState, Config, Discovery, ListenerKind, Url};
 use instar_net::tls::CertificateFile;
 use instar_node::NodeOptions;
 use instar_node::lease::Lessor;
+use instar_node::live_limits::LiveLimits;
 use instar_node::start_flags::StartFlags;
 use instar_node::upgrade;
 use instar_raft::{ChangePolicy, PeerConnector, RaftOptions};
 use instar_runtime::Machine;
 use instar_storage::{DataDir, Identity};
-use proto::instar::v1::Uploads;
+use proto::instar::v1::{Safeguards, Uploads};
 
 use crate::startup::settings::{local_identity, minimum_lease_ttl_s, urls};
 use crate::startup::threads::client_threads;
@@ -30,7 +31,6 @@ pub(super) fn api_settings(
         member_id: identity.member_id,
         max_request_bytes: config.max_request_bytes,
         large_messages_bytes: config.caches.message_bytes(),
-        quota_backend_bytes: config.quota_backend_bytes,
         election_timeout: config.election_timeout(),
         http: config.http.clone(),
         grpc: config.grpc.clone(),
@@ -106,17 +106,37 @@ pub(super) fn node_options(
         start_flags: start_flags(config),
         uploads: uploads(config),
         auto_finalise_delay: config.auto_finalise_delay,
-        quota_bytes: config.quota_bytes(),
     };
-    NodeOptions { raft, slow_apply: config.maintenance.slow_apply, upgrade }
+    let memory_bytes = config.caches.memory_bytes();
+    NodeOptions { raft, slow_apply: config.maintenance.slow_apply, upgrade, memory_bytes }
 }
 
 fn start_flags(config: &Config) -> StartFlags {
     StartFlags {
         forces_new_cluster: config.force_new_cluster,
-        auto_compaction: config.auto_compaction,
+        limits: Arc::new(LiveLimits::new(config.quota_bytes(), config.auto_compaction)),
+        safeguards: safeguards(config),
+        last_backup: None,
         unsafe_settings: config.unsafe_settings().map(str::to_owned).collect(),
         listed_members: config.auto_join.as_ref().map(|_| config.initial_cluster.members.clone()),
+    }
+}
+
+fn safeguards(config: &Config) -> Safeguards {
+    let clients = [ListenerKind::Client, ListenerKind::ClientHttp].map(|it| config.listen_urls(it));
+    let is_safe = |url: &Url| url.is_secure() || url.is_loopback();
+    let peers = &config.listen_peer_urls;
+    let has_peer_certificates =
+        config.security.peers.trusted_ca_file.is_some() && peers.iter().all(Url::is_secure);
+    Safeguards {
+        is_public: !config.is_loopback_only() || !peers.iter().all(Url::is_loopback),
+        has_client_tls: clients.iter().any(|urls| urls.iter().any(Url::is_secure))
+            && clients.iter().all(|urls| urls.iter().all(is_safe)),
+        verifies_peers: has_peer_certificates,
+        has_auto_join: config.auto_join.is_some(),
+        has_archive: config.archive.is_some(),
+        syncs_its_log: !config.unsafe_no_fsync,
+        has_sent_backup: false,
     }
 }
 

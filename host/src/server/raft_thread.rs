@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use instar_api::Listeners;
 use instar_apply::RecoveredState;
-use instar_config::{AutoCompaction, Config, HashChecksConfig};
+use instar_config::{Config, HashChecksConfig};
 use instar_env::panics;
 use instar_env::thread::{self, JoinHandle};
 use instar_env::{Runtime, RuntimeHandle, mpsc};
-use instar_node::auto_disarm::AutoDisarm;
+use instar_node::auto_compaction::early::EarlyCompaction;
 use instar_node::integrity::hash_checks::HashChecks;
 use instar_node::integrity::{monitor, scrub};
 use instar_node::lease::Lessor;
 use instar_node::{LocalQueries, Node, NodeOptions};
-use instar_node::{auto_compaction, auto_defragment, history};
+use instar_node::{auto_compaction, auto_defragment, auto_disarm, history};
 use instar_raft::error::StartError;
 use instar_runtime::ComponentRegistry;
 use instar_storage::{DataDir, Log, LogState, Scrub, Views};
@@ -34,10 +34,10 @@ pub(super) struct RaftStart {
     peers: Listeners,
     scrub: Scrub,
     directory: PathBuf,
-    auto_compaction: Option<AutoCompaction>,
+    early_compaction: bool,
     defragment_from_bytes: Option<u64>,
     auto_defragment: bool,
-    auto_disarm: Option<AutoDisarm>,
+    auto_disarm: bool,
     has_archive: bool,
 }
 
@@ -59,13 +59,10 @@ impl RaftStart {
             lessor,
             peers,
             directory: data.files().to_owned(),
-            auto_compaction: config.auto_compaction,
+            early_compaction: config.maintenance.early_compaction,
             defragment_from_bytes: config.maintenance.defragment_from_bytes,
             auto_defragment: config.maintenance.auto_defragment,
-            auto_disarm: config
-                .maintenance
-                .auto_disarm
-                .then(|| AutoDisarm { quota_bytes: config.quota_bytes() }),
+            auto_disarm: config.maintenance.auto_disarm,
             has_archive: config.archive.is_some(),
         }
     }
@@ -111,8 +108,12 @@ impl RaftThread {
                         has_auto_join,
                     ));
                     tokio::spawn(history::begin(node.clone(), views.clone()));
-                    if let Some(disarm) = start.auto_disarm {
-                        tokio::spawn(disarm.run(node.clone(), views.clone(), machines.reader()));
+                    if start.auto_disarm {
+                        tokio::spawn(auto_disarm::run(
+                            node.clone(),
+                            views.clone(),
+                            machines.reader(),
+                        ));
                     }
                     tokio::spawn(repair::run(node.clone()));
                     tokio::spawn(instar_node::lost_writes_alarm::raise_if_due(node.clone()));
@@ -133,10 +134,11 @@ impl RaftThread {
                     if start.auto_defragment {
                         tokio::spawn(auto_defragment::run(node.clone(), views.clone()));
                     }
-                    if let Some(mode) = start.auto_compaction {
-                        let directory = start.directory;
-                        tokio::spawn(auto_compaction::run(mode, directory, node.clone(), views));
+                    if start.early_compaction {
+                        node.early_compaction
+                            .get_or_init(|| EarlyCompaction::start(node.clone(), views.clone()));
                     }
+                    tokio::spawn(auto_compaction::run(start.directory, node.clone(), views));
                     // A dropped sender also means stop: the process is exiting on an error.
                     drop(stopping.await);
                     node.raft.stop().await;

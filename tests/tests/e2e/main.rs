@@ -35,6 +35,7 @@ mod late_writes;
 mod leases;
 mod library;
 mod linearizability;
+mod live_limits;
 mod live_queries;
 mod load;
 mod locks;
@@ -221,6 +222,7 @@ const CASES: &[Case] = &tests::cases![
     discovery::works_with_tls_and_auth,
     tutorial::tutorial_output_matches_page: slow,
     tutorial::manual_commands_run: early,
+    tutorial::production_commands_run,
     tutorial::migration_commands_run,
     tutorial::authentication_output_matches_page,
     fault_tolerance::kills_under_load_lose_no_writes: main,
@@ -408,6 +410,7 @@ fn main() -> ExitCode {
         lost_disks::CASES,
         lost_locks::CASES,
         safe_commands::CASES,
+        live_limits::CASES,
         machines::DEPLOY_CASES,
         live_queries::CASES,
         module_calls::CASES,

@@ -29,7 +29,7 @@ use tests::cluster::{Cluster, ClusterSpec, instarctl};
 use tests::wait::Wait;
 use tests::{needs_etcd, needs_program};
 
-pub use self::manual::{manual_commands_run, migration_commands_run};
+pub use self::manual::{manual_commands_run, migration_commands_run, production_commands_run};
 use super::terminal::{PROMPTS, Terminal};
 
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");

@@ -155,6 +155,13 @@ groups:
         annotations:
           summary: No backup was saved, and nothing was archived, for two days.
 
+      - alert: InstarHistoryDroppedEarly
+        expr: increase(instar_early_compactions_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: History was dropped before its retention ended, to stay within the quota.
+
       - alert: InstarArchiveLags
         expr: instar_archive_lag_seconds > 60
         for: 5m

@@ -28,6 +28,11 @@ Compaction deletes history for good, so it is on only where the installation is 
 {{- $retention = and $isProduction (not $keepsHistory) (not (contains "auto-compaction" $extra)) | ternary "1h" "0" }}
 {{- end }}
 
+{{- $early := dig "compaction" "early" false $values }}
+{{- if eq (toString $early) "auto" }}
+{{- $early = and (ne $retention "0") (ternary $isKnownNew (hasKey $annotations "instar/compacts-early") (empty $running)) }}
+{{- end }}
+
 {{- /* Peer URLs are part of the membership, so members with data keep their scheme. */}}
 {{- $generate := dig "tls" "peer" "generate" false $values }}
 {{- if .Values.tls.peer.secretName }}
@@ -48,6 +53,7 @@ autoJoin: {{ $autoJoin }}
 foundsOnce: {{ and $autoJoin $isProtected (include "instar.seesCluster" .) | empty | not }}
 keepsHistory: {{ and $isProduction $keepsHistory }}
 retention: {{ quote $retention }}
+compactsEarly: {{ $early }}
 generatesPeerCertificate: {{ $generate }}
 peer:
   secretName: {{ ternary (printf "%s-peer-tls" $name) .Values.tls.peer.secretName $generate | quote }}

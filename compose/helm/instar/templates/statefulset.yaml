@@ -49,6 +49,9 @@ metadata:
     {{- if $resolved.isProduction }}
     instar/production-defaults: "true"
     {{- end }}
+    {{- if $resolved.compactsEarly }}
+    instar/compacts-early: "true"
+    {{- end }}
     {{- if $resolved.keepsHistory }}
     instar/keeps-history: "true"
     {{- end }}
@@ -196,6 +199,9 @@ spec:
             {{- if ne $resolved.retention "0" }}
             - --auto-compaction-mode={{ dig "compaction" "mode" "periodic" .Values.AsMap }}
             - --auto-compaction-retention={{ $resolved.retention }}
+            {{- end }}
+            {{- if $resolved.compactsEarly }}
+            - --early-compaction
             {{- end }}
             {{- with .Values.leaderPriority }}
             - --leader-priority={{ . }}

@@ -29,6 +29,7 @@ import {
   row,
   table,
 } from "../../ui/parts.js";
+import { changeLimits } from "./limits.js";
 import {
   addMember,
   compact,
@@ -49,7 +50,7 @@ const ALARM = /^memberID:(\d+)\s+alarm:(\w+)/;
 /** @type {Record<string, string | undefined>} */
 const ALARM_ADVICE = {
   NOSPACE:
-    "The cluster refuses writes that add data. Delete keys and compact, then disarm the alarm.",
+    "The cluster refuses writes that add data. Delete keys and compact, or raise the quota under Limits, then disarm the alarm.",
   CORRUPT:
     "This member's state differs from the others'. Disarming the alarm repairs it from the leader.",
 };
@@ -131,6 +132,7 @@ const FAULTS = {
   SERVING_STATE_DAMAGED: "Damaged",
   SERVING_STATE_STALLED: "Stalled",
   SERVING_STATE_CATCHING_UP: "Catching up",
+  SERVING_STATE_COMPILING: "Compiling",
 };
 
 /** @param {Api.MemberStatus} of */
@@ -260,7 +262,7 @@ export function clusterPage({ signal }) {
     newest = cluster.events[0];
   }, signal);
   const backup = session.isRoot && button([icon("download"), "Download backup"], downloadBackup);
-  const maintenance = [button("Compact", compact), button("Defragment", defragment)];
+  const maintenance = [button("Limits", changeLimits), button("Compact", compact), button("Defragment", defragment)];
   const add = button([icon("plus"), "Add member"], addMember, "small");
   return [
     heading("Cluster", "", mayAdminister() && maintenance, backup),

@@ -9,10 +9,10 @@ use instar_archive::{Point, Target, clock};
 use serde_json::json;
 
 use super::arguments::{arguments, is_json};
-use super::job::Replayer;
 use crate::command_line::Invocation;
 use crate::commands::snapshot::file::is_replaceable;
 use crate::commands::support::moment;
+use crate::commands::support::replayer::Replayer;
 use crate::failure::Failure;
 use crate::go;
 use crate::output::line;

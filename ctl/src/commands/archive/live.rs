@@ -10,11 +10,11 @@ use proto::instar::v1::{ArchiveBaseRequest, ArchiveStatus, HistoryRequest};
 use serde_json::json;
 
 use super::arguments::is_json;
-use super::job::Replayer;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::commands::snapshot::file;
 use crate::commands::support::progress::connect_for_long_request;
+use crate::commands::support::replayer::Replayer;
 use crate::commands::{connect, no_arguments, rpc};
 use crate::failure::{Cause, Failure};
 use crate::output::line;

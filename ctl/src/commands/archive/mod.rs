@@ -3,7 +3,6 @@
 
 mod arguments;
 pub mod export;
-pub mod job;
 pub mod keygen;
 pub mod live;
 pub mod status;

@@ -5,8 +5,8 @@ use instar_archive::{Catalog, PlanError, Summary, Target, format_time};
 use serde_json::json;
 
 use super::arguments::{arguments, is_json};
-use super::job::archive_url;
 use crate::command_line::Invocation;
+use crate::commands::support::replayer::archive_url;
 use crate::commands::support::text_table::text_table;
 use crate::failure::Failure;
 use crate::go;

@@ -5,10 +5,10 @@ use instar_archive::{Summary, Target};
 use serde_json::json;
 
 use super::arguments::{arguments, is_json};
-use super::job::Replayer;
 use super::status::describe;
 use crate::command_line::Invocation;
 use crate::commands::support::moment;
+use crate::commands::support::replayer::Replayer;
 use crate::failure::Failure;
 use crate::output::line;
 

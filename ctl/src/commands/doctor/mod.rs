@@ -16,6 +16,7 @@ mod load_checks;
 mod memory;
 mod ports;
 mod prefixes;
+mod production;
 mod report;
 pub mod servers;
 pub mod take_over;
@@ -169,6 +170,9 @@ async fn check_services(
         found.push(not_checked("the components and the load", why));
     }
     found.extend(instar_checks::check(&serving, timeout).await);
+    if let Some(client) = serving.first() {
+        found.extend(production::check(servers.invocation, client, &best.members).await);
+    }
     let directory = servers.invocation.text("data-dir");
     let files = (Path::new(&directory), None);
     let (client, caller) = (serving.first().copied(), take_over::Caller::Doctor);

@@ -12,8 +12,8 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::commands::archive::job::directory_in;
 use crate::commands::support::child_process::{exit_text, server_program};
+use crate::commands::support::replayer::directory_in;
 use crate::failure::Failure;
 use crate::go;
 

@@ -10,7 +10,7 @@ use proto::instar::v1::ShadowReport;
 
 use super::conformance::Check;
 use crate::command_line::Invocation;
-use crate::commands::archive::job::Replayer;
+use crate::commands::support::replayer::Replayer;
 use crate::failure::Failure;
 use crate::output::shadow;
 

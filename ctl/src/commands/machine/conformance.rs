@@ -10,9 +10,9 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
 use crate::command_line::Invocation;
-use crate::commands::archive::job::directory_in;
 use crate::commands::snapshot::restore;
 use crate::commands::support::interrupts::Interrupts;
+use crate::commands::support::replayer::directory_in;
 use crate::failure::{self, Failure};
 use crate::output::{Format, Object, array, line};
 

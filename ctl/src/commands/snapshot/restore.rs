@@ -8,7 +8,9 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use instar_config::{Config, InitialCluster, Invocation as ServerInvocation, Url};
+use instar_archive::Target;
+use instar_archive::job::Exported;
+use instar_config::{Config, InitialCluster, Url};
 use instar_etcd::backup::{Authentication, Backup, BackupError, ExtraSelection, OrphanedKey};
 use instar_etcd::restore::Restore;
 use instar_storage::NewMember;
@@ -16,7 +18,10 @@ use instar_storage::NewMember;
 use super::extra_buckets;
 use super::file::{self, verify_checksum};
 use crate::command_line::Invocation;
+use crate::commands::support::replayer::Replayer;
+use crate::commands::support::{moment, server_config};
 use crate::failure::Failure;
+use crate::output::line;
 use crate::{go, logging};
 
 pub async fn run(invocation: Invocation) -> Result<(), Failure> {
@@ -27,10 +32,8 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     if invocation.flag("mark-compacted") != (bump > 0) {
         return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
     }
-    let name = invocation.text("name");
-    let urls = invocation.text("initial-advertise-peer-urls");
-    let config = member_config(&invocation, &name, &urls)?;
-    let data_dir = data_directory(&invocation)?;
+    let (config, data_dir) = member(&invocation)?;
+    check_directories(&invocation, &data_dir)?;
     let options = RestoreOptions {
         bump: invocation.is_given("bump-revision").then_some(bump),
         bump_ms: invocation.duration("bump-time").as_millis() as u64,
@@ -42,6 +45,18 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     // The disk of the data directory has room for a state.
     let absolute = std::path::absolute(&data_dir)?;
     let directory = absolute.ancestors().find(|it| it.is_dir()).unwrap_or(&absolute);
+    let target = moment::target(&invocation, "to")?;
+    if path.contains("://") {
+        let replayer = Replayer::new(&invocation, path)?;
+        let export = replayer.export(target.unwrap_or(Target::Latest), directory).await?;
+        let Exported { point, cluster, others, .. } = &export.exported;
+        others.iter().for_each(|other| err_line!("Note: the archive also has {other}"));
+        make(&export.file.to_string_lossy(), Ok, &config.initial_cluster, &[member], options)?;
+        return line(format!("Restored {point} of cluster {cluster}."));
+    }
+    if target.is_some() {
+        return Err(Failure::arguments("--to-rev and --to-time need the URL of an archive"));
+    }
     let decrypt = |stored| file::decrypted(&invocation, path, stored, directory);
     make(path, decrypt, &config.initial_cluster, &[member], options)
 }
@@ -208,30 +223,41 @@ fn member_config(invocation: &Invocation, name: &str, urls: &str) -> Result<Box<
         format!("--initial-cluster-token={token}"),
         format!("--initial-advertise-peer-urls={urls}"),
     ];
-    match Config::from_args_and_environment(flags.into_iter().map(Into::into), std::iter::empty()) {
-        Ok(ServerInvocation::Serve(config)) => Ok(config),
-        Ok(_) => Err(Failure::error("the flags do not describe a member")),
-        Err(error) => Err(Failure::error(error.to_string())),
-    }
+    server_config::of_flags(&flags)
 }
 
-fn data_directory(invocation: &Invocation) -> Result<PathBuf, Failure> {
-    let data_dir = match invocation.text("data-dir") {
-        given if given.is_empty() => PathBuf::from(format!("{}.etcd", invocation.text("name"))),
-        given => PathBuf::from(given),
-    };
+/// The member to restore, and its data directory.
+fn member(invocation: &Invocation) -> Result<(Box<Config>, PathBuf), Failure> {
+    let given = Some(invocation.text("data-dir")).filter(|it| !it.is_empty()).map(PathBuf::from);
+    if !invocation.is_given("config-file") {
+        let name = invocation.text("name");
+        let config =
+            member_config(invocation, &name, &invocation.text("initial-advertise-peer-urls"))?;
+        return Ok((config, given.unwrap_or_else(|| format!("{name}.etcd").into())));
+    }
+    let in_file =
+        ["name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
+    if let Some(flag) = in_file.into_iter().find(|flag| invocation.is_given(flag)) {
+        return Err(Failure::arguments(format!("give only one of --config-file and --{flag}")));
+    }
+    let config = server_config::of_file(invocation.text("config-file").as_ref())?;
+    let data_dir = given.unwrap_or_else(|| config.data_dir.clone());
+    Ok((config, data_dir))
+}
+
+fn check_directories(invocation: &Invocation, data_dir: &Path) -> Result<(), Failure> {
     // The entries of a newly formatted volume, and of an interrupted restore.
     let is_ignored = |name: std::ffi::OsString| name == "lost+found" || name == "member.new";
-    let is_empty = fs::read_dir(&data_dir).is_ok_and(|mut entries| {
+    let is_empty = fs::read_dir(data_dir).is_ok_and(|mut entries| {
         entries.all(|entry| entry.is_ok_and(|entry| is_ignored(entry.file_name())))
     });
     if data_dir.exists() && !is_empty {
         let message = format!("data-dir {data_dir:?} not empty or could not be read");
-        return Err(Failure::error(message).with_hint("choose another --data-dir"));
+        return Err(Failure::error(message).with_hint("move it away, or choose another --data-dir"));
     }
     let wal_dir = invocation.text("wal-dir");
     if wal_dir.is_empty() {
-        return Ok(data_dir);
+        return Ok(());
     }
     if Path::new(&wal_dir).exists() {
         return Err(Failure::error(format!("wal-dir {wal_dir:?} exists")));
@@ -241,5 +267,5 @@ fn data_directory(invocation: &Invocation) -> Result<PathBuf, Failure> {
         "--wal-dir has no effect here: pass it to the server, which then moves the log",
         &[("wal-dir", &wal_dir)],
     );
-    Ok(data_dir)
+    Ok(())
 }

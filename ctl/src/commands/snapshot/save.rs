@@ -5,6 +5,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{Context, SHA256};
+use futures_util::future::join_all;
 use indicatif::{ProgressBar, ProgressStyle};
 use instar_archive::envelope::{self, Recipients};
 use proto::etcdserverpb as pb;
@@ -12,6 +13,7 @@ use proto::etcdserverpb as pb;
 use super::{CHECKSUM_BYTES, SECTOR_BYTES};
 use crate::client::Client;
 use crate::command_line::Invocation;
+use crate::commands::cluster::endpoint;
 use crate::commands::rpc;
 use crate::failure::{self, Failure};
 use crate::output::line;
@@ -33,7 +35,10 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         )));
     }
     let recipients = recipients(&invocation)?;
-    let settings = Settings::read(&mut invocation)?;
+    let mut settings = Settings::read(&mut invocation)?;
+    if settings.endpoints.len() > 1 && invocation.path[0] != "etcdctl" {
+        settings = healthy_member(&invocation, &settings).await?;
+    }
     if settings.endpoints.len() != 1 {
         let endpoints = settings.endpoints.join(" ");
         let message =
@@ -55,6 +60,30 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         "" => Ok(()),
         version => line(format!("Server version {version}")),
     }
+}
+
+/// Chooses the endpoint that serves, and has applied the most entries.
+async fn healthy_member(invocation: &Invocation, settings: &Settings) -> Result<Settings, Failure> {
+    let status = async |address: &String| {
+        let client = endpoint::connect(invocation, settings, address).await?;
+        rpc!(client, Read, maintenance.status(pb::StatusRequest {}))
+    };
+    let statuses = join_all(settings.endpoints.iter().map(status)).await;
+    let healthy = settings.endpoints.iter().zip(&statuses).filter_map(|(address, status)| {
+        let status = status.as_ref().ok().filter(|status| !status.is_learner)?;
+        instar_doctor::serving(address, status).map(|_| (status.raft_applied_index, address))
+    });
+    let Some((_, address)) = healthy.max() else {
+        let errors = statuses.iter().filter_map(|status| status.as_ref().err());
+        let why = errors.take(1).map(|error| format!(" ({error})")).collect::<String>();
+        let failure =
+            Failure::new(failure::INTERRUPTED, format!("none of the endpoints is healthy{why}"));
+        return Err(
+            failure.with_hint("to save the data of a member that may lag, give only its endpoint")
+        );
+    };
+    logging::log("info", "chose a healthy member", &[("endpoint", address)]);
+    Ok(settings.at(address))
 }
 
 /// `None` without `--recipient`. An empty one is an error: it may come from an unset variable.

@@ -28,21 +28,28 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
         return extra_buckets::list(file, format);
     }
     let status = examine(file.try_clone()?).map_err(|error| Failure::error(error.to_string()))?;
-    check_restore(file).map_err(|error| match error {
+    let saved_ms = check_restore(file).map_err(|error| match error {
         BackupError::Row { .. } => Failure::error(error.to_string()).with_hint(
             "if your own state machine wrote this row, run `instarctl machine repair` on the \
              cluster, and save a new backup",
         ),
         other => Failure::error(other.to_string()),
     })?;
-    Output::new(format, false).print(&Reply::SnapshotStatus(status))
+    Output::new(format, false).print(&Reply::SnapshotStatus(status))?;
+    // Scripts read etcdutl's fields on standard output.
+    if saved_ms > 0 && invocation.path[0] == "instarctl" {
+        err_line!("Saved at {}", instar_archive::format_time(saved_ms));
+    }
+    Ok(())
 }
 
-/// Makes the checks of a restore with its default flags, except that of the checksum.
-fn check_restore(file: File) -> Result<(), BackupError> {
+/// Makes the checks of a restore with its default flags, except that of the checksum. Returns when Instar has
+/// saved the backup, or 0.
+fn check_restore(file: File) -> Result<u64, BackupError> {
     let backup = Backup::open(file)?;
     let extra = backup.extra()?.and_then(|extra| extra.select(ExtraSelection::Current));
-    backup.with_extra(extra).restore(0, &mut |_, _, _| Ok(())).map(drop)
+    let saved_ms = extra.as_ref().map_or(0, |extra| extra.manifest.saved_ms);
+    backup.with_extra(extra).restore(0, &mut |_, _, _| Ok(())).map(|_| saved_ms)
 }
 
 /// Verifies every page and hashes every row.

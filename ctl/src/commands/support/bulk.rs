@@ -172,7 +172,8 @@ impl Writing<'_> {
             words.push("--".to_owned());
         }
         words.extend(invocation.arguments.iter().cloned());
-        let input = if invocation.arguments == ["-"] { ", with the same input" } else { "" };
+        let input =
+            if invocation.arguments == ["-"] { ", with the same standard input," } else { "" };
         format!(
             "finish it{input} by running: {}",
             Vec::from_iter(words.iter().map(|word| quoted(word))).join(" ")

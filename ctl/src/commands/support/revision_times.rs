@@ -64,6 +64,12 @@ impl RevisionTimes {
         self.around(time_ms).1.map_or(latest, |after| after.first - 1)
     }
 
+    /// The highest revision that is known to have this age, or 0.
+    pub fn at_least_as_old_as(&self, age: std::time::Duration) -> i64 {
+        let time_ms = self.now_ms.saturating_sub(age.as_millis() as u64);
+        self.around(time_ms).0.map_or(0, |before| before.last)
+    }
+
     /// The revision at a time. Where some close to it are not known, the one before those.
     pub fn revision_at(&self, time_ms: u64, latest: i64) -> Result<i64, Failure> {
         let highest = self.at_most(time_ms, latest);

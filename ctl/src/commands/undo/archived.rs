@@ -7,8 +7,8 @@ use instar_plan::read::{Pairs, Span, TXN_KEYS, look_up};
 use instar_plan::{Planner, Restore};
 
 use super::backup::{self, BackupKeys};
-use crate::commands::archive::job::Replayer;
 use crate::commands::support::remote::Remote;
+use crate::commands::support::replayer::Replayer;
 use crate::failure::Failure;
 
 /// Also returns the revision.

@@ -17,7 +17,6 @@ use instar_plan::read::{At, Pager, Span, prefix_span};
 use instar_plan::{Action, Plan, Planner, Restore, Storage};
 
 use self::report::Report;
-use super::archive::job::Replayer;
 use super::archive::live;
 use super::no_arguments;
 use super::snapshot::file;
@@ -30,6 +29,7 @@ use super::support::remote::Remote;
 use super::support::revision_times::RevisionTimes;
 use crate::command_line::bytes::to_bytes;
 use crate::command_line::{Invocation, Value};
+use crate::commands::support::replayer::Replayer;
 use crate::failure::{Cause, Failure};
 use crate::go;
 use crate::output::counted;

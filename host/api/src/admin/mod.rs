@@ -3,6 +3,7 @@
 //! Invariant: the service that calls a function here has already authorised its caller.
 
 mod finalise;
+pub(crate) mod live_limits;
 pub(crate) mod machine;
 pub(crate) mod machine_list;
 pub(crate) mod module;

@@ -27,7 +27,9 @@ pub async fn put(
     Admin { shared, handle }: Admin<'_>,
     request: pb::PutModuleRequest,
 ) -> Result<pb::PutModuleResponse, RequestError> {
-    upgrade::check_upload(shared).await?;
+    if !instar_library::is_standard(&request.data) {
+        upgrade::check_upload(shared).await?;
+    }
     let digest = store(shared, handle, request.data).await?;
     if !request.grants.is_empty() {
         let grant = log_pb::GrantModule { digest: digest.clone(), prefixes: request.grants };
@@ -43,9 +45,11 @@ pub async fn activate(
 ) -> Result<(), RequestError> {
     let pb::ActivateModuleRequest { name, digest, grants, failure_policy, settings } = request;
     check_policy(failure_policy)?;
-    upgrade::check_upload(shared).await?;
     let settings = settings.filter(|it| *it != pb::ModuleSettings::default());
     let digest = if digest.is_empty() { default_version(shared, &name).await? } else { digest };
+    if !is_standard(shared, &digest).await? {
+        upgrade::check_upload(shared).await?;
+    }
     prepare(shared, &digest).await?;
     let prefixes = if grants.is_empty() { default_grants(shared, &name, &digest)? } else { grants };
     let new = NewSettings::Changed(settings.clone());
@@ -63,7 +67,7 @@ pub async fn activate(
 }
 
 /// The version for an activation without a digest: the most recent upload that was not passed over.
-async fn default_version(shared: &Shared, name: &str) -> Result<Bytes, RequestError> {
+pub async fn default_version(shared: &Shared, name: &str) -> Result<Bytes, RequestError> {
     let newest = newest(shared, name).await?;
     let Some(slot) = slot(shared, name)? else { return Ok(newest) };
     let blobs = instar_apply::blobs(&*shared.views.latest()).map_err(unavailable)?;
@@ -71,6 +75,25 @@ async fn default_version(shared: &Shared, name: &str) -> Result<Bytes, RequestEr
         return Ok(slot.digest);
     }
     Ok(newest)
+}
+
+/// The version that a module has, or else its newest upload.
+pub async fn current_version(shared: &Shared, name: &str) -> Result<Bytes, RequestError> {
+    match slot(shared, name)? {
+        Some(slot) => Ok(slot.digest),
+        None => newest(shared, name).await,
+    }
+}
+
+/// Whether a stored component is a standard module of this release, or of an earlier one.
+pub async fn is_standard(shared: &Shared, digest: &[u8]) -> Result<bool, RequestError> {
+    if instar_library::released(&digest_name(digest)).is_some() {
+        return Ok(true);
+    }
+    let (view, digest) = (shared.views.latest(), digest_of(digest)?);
+    let stored = blocking(move || instar_apply::component(&*view, &digest)).await?;
+    let stored = stored.map_err(|error| shared.storage_error(&error))?;
+    Ok(stored.is_some_and(|component| instar_library::is_standard(&component)))
 }
 
 pub async fn roll_back(

@@ -37,11 +37,12 @@ pub trait KvBackend: IdentityBackend {
         slot: Slot,
     ) -> impl Future<Output = Result<RangeOutcome, RequestError>> + Send;
 
-    /// Waits while compacted rows keep the size in use at `bytes` or more, but at most for a request's timeout.
+    /// Waits while compacted rows, or history that `--early-compaction` drops, leave no room in the quota for
+    /// `bytes` more. It waits at most for a request's timeout. Returns whether there was room.
     fn wait_for_removals(
         &self,
         bytes: u64,
-    ) -> impl Future<Output = Result<(), RequestError>> + Send;
+    ) -> impl Future<Output = Result<bool, RequestError>> + Send;
 
     /// Waits until the compaction up to `revision` is physically complete on this member.
     fn compacted(&self, revision: i64) -> impl Future<Output = Result<(), RequestError>> + Send;

@@ -24,6 +24,12 @@ pub trait MemberBackend: Send + Sync + 'static {
     /// The size that the quota limits. Called for every write, so it must be cheap.
     fn db_size_in_use_bytes(&self) -> u64;
 
+    /// The quota that is in effect, if there is one. A change takes up to a second to show here.
+    fn quota_bytes(&self) -> Option<u64>;
+
+    /// Makes `quota_bytes` show the latest change that this member has applied.
+    fn reload_limits(&self);
+
     /// The cluster's disk space for new writes.
     fn write_room(&self) -> &WriteRoom;
 

@@ -105,6 +105,8 @@ methods! {
     "/instar.v1.Cluster/ArchiveBase" => ArchiveBase,
     "/instar.v1.Cluster/RevisionTimes" => RevisionTimes,
     "/instar.v1.Cluster/SkipRevisions" => SkipRevisions,
+    "/instar.v1.Cluster/Limits" => ClusterLimits,
+    "/instar.v1.Cluster/SetLimits" => SetLimits,
     "/instar.v1.Tenants/Change" => ChangeTenant,
     "/instar.v1.Tenants/List" => ListTenants,
     "/instar.v1.Tokens/SignOut" => SignOut,
@@ -162,7 +164,9 @@ impl Method {
             Lock | Unlock | Campaign | Proclaim | Resign | ModuleCall => true,
             MemberAdd | MemberRemove | MemberUpdate | MemberPromote | AddReplica => true,
             MoveLeader | TransferLeader | Defragment | Downgrade | UpgradeFinalise => true,
-            ArchiveBase | SkipRevisions | MachineRepair | ChangeTenant | SignOut => true,
+            ArchiveBase | SkipRevisions | SetLimits | MachineRepair | ChangeTenant | SignOut => {
+                true
+            }
             MachinePut | MachinePrepare | MachineActivate | MachineRollback | MachineFinalise => {
                 true
             }

@@ -11,7 +11,7 @@ use super::response::{HttpResponse, error, reply};
 use crate::backend::{IdentityBackend, MetricsBackend};
 use crate::context::Service;
 use crate::identity;
-use crate::services::quota::quota_bytes;
+use crate::services::quota::reported_quota;
 use crate::services::tenants;
 
 /// The content type that promhttp uses unless the client asks for OpenMetrics.
@@ -70,7 +70,7 @@ async fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Ga
         memory_limit_bytes: backend.memory_limit_bytes().unwrap_or(0),
         memory_used_bytes: instar_config::Caches::used_bytes().unwrap_or(0),
         backup_age_s: backend.backup_age().as_secs(),
-        quota_bytes: quota_bytes(&service.settings),
+        quota_bytes: reported_quota(&*service.backend),
         peers: members.filter(|id| *id != own).collect(),
         alarms: status.alarms.iter().map(|alarm| alarm.kind.name()).collect(),
         certificate_expiries: service.settings.certificate_files.iter().map(expiry).collect(),

@@ -441,6 +441,8 @@ async fn dispatch_rare<C: Backend>(
         | Method::MachineFinalise
         | Method::MachineRepair
         | Method::SkipRevisions
+        | Method::ClusterLimits
+        | Method::SetLimits
         | Method::UpgradeStatus
         | Method::UpgradeFinalise => machine::unary(service, method, caller, message).await,
         Method::ModuleList

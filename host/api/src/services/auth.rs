@@ -71,6 +71,11 @@ pub(crate) async fn unary<C: AuthBackend>(
         }
         AuthMethod::Other(kind) => {
             check_metadata(service, caller, false)?;
+            if kind == EtcdRequest::AuthDisable && service.settings.auth.is_required {
+                let message =
+                    "instar: this member runs with --require-auth, so authentication stays on";
+                return Err(Status::new(Code::FailedPrecondition, message));
+            }
             (kind, message.clone())
         }
     };

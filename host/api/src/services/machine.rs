@@ -11,7 +11,7 @@ use proto::instar::v1 as pb;
 use super::checks::check_metadata;
 use super::quota;
 use crate::admin::machine_list::list_with_probes;
-use crate::admin::{self, Admin, machine, standby, upgrade};
+use crate::admin::{self, Admin, live_limits, machine, standby, upgrade};
 use crate::backend::{AdminBackend, RequestError};
 use crate::context::Service;
 use crate::grpc::call::Disconnected;
@@ -30,7 +30,8 @@ pub(crate) fn check_upgrades_allowed<C>(service: &Service<C>) -> Result<(), Stat
         return Ok(());
     }
     let message = "instar: this member serves clients on public addresses, where anyone could replace the \
-     state machine; start the members with --machine-upgrades to allow it";
+     state machine; start the members with --machine-upgrades to allow it. Only the standard modules \
+     of this release need no flag";
     Err(Status::new(Code::PermissionDenied, message))
 }
 
@@ -69,6 +70,16 @@ pub(crate) async fn unary<C: AdminBackend>(
         }
         Method::UpgradeFinalise => {
             return Ok(Frame::message(&upgrade::finalise(caught_up(service).await?).await?));
+        }
+        Method::ClusterLimits => {
+            decode::<pb::LimitsRequest>(message)?;
+            return Ok(Frame::message(&live_limits::get(caught_up(service).await?.shared)));
+        }
+        Method::SetLimits => {
+            let request = decode(message)?;
+            return Ok(Frame::message(
+                &live_limits::set(caught_up(service).await?, request).await?,
+            ));
         }
         Method::SkipRevisions => {
             decode::<pb::SkipRevisionsRequest>(message)?;
@@ -182,6 +193,7 @@ pub(crate) async fn put<C: AdminBackend>(
     responses: &mut Responses<'_, '_>,
 ) -> Result<Result<(), Status>, Disconnected> {
     let stored = async {
+        check_upgrades_allowed(service)?;
         let component = receive(service, requests).await?.data;
         let component = if component.is_empty() { Bytes::from_static(BUILT_IN) } else { component };
         let digest = Bytes::copy_from_slice(&component_digest(&component));
@@ -252,12 +264,11 @@ pub(crate) async fn shadow<C: AdminBackend>(
     }
 }
 
-/// Checks that uploads are allowed, and assembles a component from its chunks.
+/// Assembles a component from its chunks.
 pub(crate) async fn receive<C: AdminBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
 ) -> Result<pb::PutModuleRequest, Status> {
-    check_upgrades_allowed(service)?;
     let mut component = BytesMut::new();
     let mut grants = Vec::new();
     while let Some(message) = requests.next().await? {
@@ -274,6 +285,9 @@ pub(crate) async fn receive<C: AdminBackend>(
         }
     }
     let data = component.freeze();
+    if !instar_library::is_standard(&data) {
+        check_upgrades_allowed(service)?;
+    }
     quota::check_component(service, &data)?;
     upgrade::check_environment(service.backend.admin()?.shared)?;
     Ok(pb::PutModuleRequest { data, grants })

@@ -9,7 +9,7 @@ use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::{Alarm, etcdserverpb as pb};
 
 use super::checks::{check_metadata, check_stream_metadata};
-use super::quota::quota_bytes;
+use super::quota::reported_quota;
 use crate::admission::{self, Rate};
 use crate::backend::{BackupStream, MaintenanceBackend, StatusBackend};
 use crate::context::Service;
@@ -65,7 +65,7 @@ pub(super) fn own_status<C: StatusBackend>(service: &Service<C>) -> pb::StatusRe
         db_size_in_use: status.db_size_in_use_bytes as i64,
         is_learner: status.raft_status.is_learner,
         storage_version: ETCD_CLUSTER_VERSION.to_owned(),
-        db_size_quota: quota_bytes(&service.settings),
+        db_size_quota: reported_quota(&*service.backend),
         downgrade_info: Some(pb::DowngradeInfo::default()),
     }
 }

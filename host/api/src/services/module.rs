@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use instar_runtime::{Export, Line, Page, Usage};
+use prost::Message as _;
 use proto::instar::v1 as pb;
 
 use super::checks::check_metadata;
@@ -26,15 +27,18 @@ pub(crate) async fn unary<C: AdminBackend>(
 ) -> Result<Frame, Status> {
     check_metadata(service, caller, false)?;
     identity::require_root(service, caller).await?;
-    match method {
+    let message = &match method {
         Method::ModuleStatistics => return Ok(Frame::message(&statistics(service))),
         Method::ModuleList
         | Method::ModuleRows
         | Method::ModuleAcknowledge
         | Method::ModuleRelease
-        | Method::ModuleRollback => {}
-        _ => check_upgrades_allowed(service)?,
-    }
+        | Method::ModuleRollback => message.clone(),
+        _ => match check_upgrades_allowed(service) {
+            Ok(()) => message.clone(),
+            Err(denied) => for_standard_module(service, method, message).await?.ok_or(denied)?,
+        },
+    };
     let admin = caught_up(service).await?;
     if !matches!(method, Method::ModuleList | Method::ModuleRows | Method::ModuleDisable) {
         upgrade::check_environment(admin.shared)?;
@@ -56,7 +60,43 @@ pub(crate) async fn unary<C: AdminBackend>(
     Ok(Frame::message(&module::list(admin.shared)?))
 }
 
-/// Where clients may not upload code, they may still undo what an upgrade has done.
+/// Returns the request if it concerns a standard module, whose code the server has anyway. An activation
+/// then names its digest, so that no upload can take that module's place meanwhile.
+async fn for_standard_module<C: AdminBackend>(
+    service: &Service<C>,
+    method: Method,
+    message: &Bytes,
+) -> Result<Option<Bytes>, Status> {
+    if service.backend.admin().is_err() {
+        return Ok(None);
+    }
+    let shared = caught_up(service).await?.shared;
+    let mut message = message.clone();
+    let digest = match method {
+        Method::ModuleActivate => {
+            let mut request: pb::ActivateModuleRequest = decode(&message)?;
+            if request.digest.is_empty() {
+                request.digest = module::default_version(shared, &request.name).await?;
+            }
+            message = request.encode_to_vec().into();
+            request.digest
+        }
+        Method::ModuleDiscard => decode::<pb::DiscardUploadRequest>(&message)?.digest,
+        Method::ModuleConfigure => {
+            module::current_version(shared, &decode::<pb::ConfigureModuleRequest>(&message)?.name)
+                .await?
+        }
+        // A request to remove a module has the same encoding.
+        _ => {
+            module::current_version(shared, &decode::<pb::DisableModuleRequest>(&message)?.name)
+                .await?
+        }
+    };
+    Ok(module::is_standard(shared, &digest).await?.then_some(message))
+}
+
+/// Where clients may not upload code, they may still return to a standard module, or undo what an
+/// upgrade has done.
 async fn roll_back<C: AdminBackend>(
     service: &Service<C>,
     admin: Admin<'_>,
@@ -67,7 +107,10 @@ async fn roll_back<C: AdminBackend>(
         Ok(upgrade::check_upload(admin.shared).await?)
     };
     if let Err(denied) = allowed.await {
-        let replaced = upgrade::replaced_version(admin.shared, &request.name)?;
+        let replaced = match module::slot(admin.shared, &request.name)?.and_then(|it| it.rollback) {
+            Some(to) if module::is_standard(admin.shared, &to.digest).await? => Some(to.digest),
+            _ => upgrade::replaced_version(admin.shared, &request.name)?,
+        };
         limit_to(replaced, &mut request.expected_previous, denied)?;
     }
     Ok(module::roll_back(admin, request).await?)

@@ -27,7 +27,6 @@ use crate::context::Service;
 use crate::grpc::status::{Code, Status};
 use crate::grpc::wire::{self, EtcdRequest};
 use crate::identity::{Caller, Principal};
-use crate::settings::Settings;
 
 /// etcd's estimate of the overhead per key.
 const KV_OVERHEAD_BYTES: u64 = 256;
@@ -39,9 +38,10 @@ const SMALLEST_OP_BYTES: u64 = 4;
 /// The largest call that runs on full disks. Even a rejected one takes space in the log.
 const FULL_DISK_CALL_BYTES: u64 = 4 << 10;
 
-/// The effective quota. A negative value disables it.
-pub(crate) fn quota_bytes(settings: &Settings) -> i64 {
-    instar_config::effective_quota(settings.quota_backend_bytes)
+/// The quota as etcd reports it, where a negative value means none.
+pub(crate) fn reported_quota(backend: &impl MemberBackend) -> i64 {
+    backend.reload_limits();
+    backend.quota_bytes().map_or(-1, u64::cast_signed)
 }
 
 /// Rejects a request that would exceed the quota or the disks. Hold the claim until it is applied.
@@ -106,9 +106,12 @@ pub(crate) async fn check_plan<C: KvBackend>(
 
 /// The rows of a finished compaction do not count, even if this member is still removing them.
 async fn fits_quota<C: KvBackend>(service: &Service<C>, cost: u64) -> Result<bool, RequestError> {
+    if has_room(service, cost) {
+        return Ok(true);
+    }
+    service.backend.reload_limits();
     if !has_room(service, cost) && !has_raised_alarm(service) {
-        let size = quota_bytes(&service.settings).cast_unsigned().saturating_sub(cost);
-        service.backend.wait_for_removals(size).await?;
+        return service.backend.wait_for_removals(cost).await;
     }
     Ok(has_room(service, cost))
 }
@@ -167,15 +170,15 @@ pub(crate) fn check_component<C: MemberBackend>(
         return Ok(());
     }
     let message = format!(
-        "instar: the database has no room for a component of {} bytes: compact it, or start the members \
-         with a larger --quota-backend-bytes",
+        "instar: the database has no room for a component of {} bytes: compact it, or raise the quota \
+         with `instarctl limits set`",
         component.len()
     );
     Err(Status::new(Code::ResourceExhausted, message))
 }
 
 fn has_room<C: MemberBackend>(service: &Service<C>, cost: u64) -> bool {
-    let Ok(quota_bytes) = u64::try_from(quota_bytes(&service.settings)) else { return true };
+    let Some(quota_bytes) = service.backend.quota_bytes() else { return true };
     cost == 0 || service.backend.db_size_in_use_bytes().saturating_add(cost) < quota_bytes
 }
 

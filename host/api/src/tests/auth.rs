@@ -301,6 +301,8 @@ async fn host_served_calls_check_permissions() {
         ("/instar.v1.Module/Acknowledge", Vec::new(), false),
         ("/instar.v1.Module/Release", Vec::new(), false),
         ("/instar.v1.Cluster/SkipRevisions", Vec::new(), false),
+        ("/instar.v1.Cluster/Limits", Vec::new(), false),
+        ("/instar.v1.Cluster/SetLimits", Vec::new(), false),
         ("/instar.v1.Module/Rows", Vec::new(), false),
         // The module's permissions decide.
         ("/instar.v1.Module/Call", call_module, true),

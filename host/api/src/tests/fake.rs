@@ -173,6 +173,12 @@ impl MemberBackend for Fake {
         }
     }
 
+    fn quota_bytes(&self) -> Option<u64> {
+        Some(2 << 30)
+    }
+
+    fn reload_limits(&self) {}
+
     fn raft_term(&self) -> u64 {
         self.raft_status().raft_term
     }
@@ -400,10 +406,10 @@ impl KvBackend for Fake {
         }
     }
 
-    async fn wait_for_removals(&self, _: u64) -> Result<(), RequestError> {
+    async fn wait_for_removals(&self, cost: u64) -> Result<bool, RequestError> {
         let removed = self.deleted_bytes.swap(0, Ordering::SeqCst);
         self.db_size_bytes.fetch_sub(removed, Ordering::SeqCst);
-        Ok(())
+        Ok(Some(self.db_size_in_use_bytes() + cost) < self.quota_bytes())
     }
 
     async fn compacted(&self, _revision: i64) -> Result<(), RequestError> {

@@ -71,15 +71,17 @@ fn decision(route: Route, has_gateway: bool) -> (&'static [Role], Guard, &'stati
 /// Instar's own methods, and whether each always needs `--machine-upgrades` on a public address. The two
 /// rollbacks and `Machine/Finalise` need it unless they concern what an upgrade has activated. That depends
 /// on the state, so the end-to-end cases `self_upgrade::` check it.
-const METHODS: [(&str, bool); 49] = [
+const METHODS: [(&str, bool); 51] = [
     ("Browse/LastDelete", false),
     ("Browse/Level", false),
     ("Browse/Measure", false),
     ("Browse/Search", false),
     ("Cluster/AddReplica", false),
     ("Cluster/ArchiveBase", false),
+    ("Cluster/Limits", false),
     ("Cluster/RevisionTimes", false),
     ("Cluster/RoundTrips", false),
+    ("Cluster/SetLimits", false),
     ("Cluster/SkipRevisions", false),
     ("Cluster/Status", false),
     ("Cluster/TransferLeader", false),

@@ -46,7 +46,6 @@ pub(super) const SETTINGS: Settings = Settings {
     member_id: 0xa1,
     max_request_bytes: 1_572_864,
     large_messages_bytes: crate::limits::IN_FLIGHT_BYTES,
-    quota_backend_bytes: 0,
     election_timeout: Duration::from_millis(20),
     http: HttpConfig {
         listen_http_urls: Vec::new(),
@@ -74,6 +73,7 @@ pub(super) const SETTINGS: Settings = Settings {
         tracing: None,
     },
     auth: AuthConfig {
+        is_required: false,
         token: AuthToken::Simple,
         token_ttl: Duration::from_secs(300),
         bcrypt_cost: 4,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::duration::parse_duration;
 use super::error::ConfigError;
-use super::parse::{FlagValues, Notice, text, unsigned};
+use super::parse::{FlagValues, Notice, boolean, text, unsigned};
 
 /// etcd's TTL of a simple token, in seconds, if the flag is 0.
 const DEFAULT_TTL_S: u64 = 300;
@@ -27,6 +27,8 @@ pub struct AuthConfig {
     /// How long a simple token stays valid after its last use.
     pub token_ttl: Duration,
     pub bcrypt_cost: u32,
+    /// `--require-auth`.
+    pub is_required: bool,
 }
 
 /// The kind of token that `Authenticate` issues.
@@ -74,7 +76,13 @@ impl AuthConfig {
                 DEFAULT_BCRYPT_COST
             }
         };
-        Ok(AuthConfig { token, token_ttl: Duration::from_secs(token_ttl), bcrypt_cost })
+        let is_required = boolean(given, "require-auth");
+        Ok(AuthConfig {
+            token,
+            token_ttl: Duration::from_secs(token_ttl),
+            bcrypt_cost,
+            is_required,
+        })
     }
 }
 

@@ -14,7 +14,7 @@ use super::url::Url;
 use super::value::Value;
 
 /// Instar's own flags, by the start of their names. Flags that depend on each other share an entry.
-const OWN: [&str; 21] = [
+const OWN: [&str; 23] = [
     "archive-",
     "auto-defrag",
     "auto-disarm",
@@ -27,6 +27,7 @@ const OWN: [&str; 21] = [
     "client-limits",
     "client-threads",
     "console",
+    "early-compaction",
     "leader-priority",
     "machine-cache-dir",
     "machine-upgrades",
@@ -35,6 +36,7 @@ const OWN: [&str; 21] = [
     "metrics-tenant-names",
     "peer-cert-allowed-uri",
     "request-log",
+    "require-auth",
     "zone",
 ];
 

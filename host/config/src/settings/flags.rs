@@ -8,6 +8,7 @@ mod archive;
 mod deprecated;
 mod discovery;
 mod metrics;
+mod production;
 mod section;
 mod security;
 mod takeover;
@@ -84,6 +85,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Flag> {
         FLAGS,
         upgrades::FLAGS,
         takeover::FLAGS,
+        production::FLAGS,
         metrics::FLAGS,
         discovery::FLAGS,
         security::FLAGS,
@@ -774,8 +776,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Program,
         Boolean,
         "false",
-        "Instead of starting a server, compile the built-in state machine to the file instar.cwasm \
-         next to this executable, so that no first start has to.",
+        "Instead of starting a server, compile the built-in state machine and the standard modules \
+         to instar.cwasm and instar.modules next to this executable, so that no first start has to.",
     ),
     flag(
         "check-host",

@@ -272,6 +272,7 @@ pub struct MaintenanceConfig {
     pub defragment_from_bytes: Option<u64>,
     pub auto_defragment: bool,
     pub auto_disarm: bool,
+    pub early_compaction: bool,
     pub hash_checks: HashChecksConfig,
 }
 
@@ -553,6 +554,7 @@ fn maintenance_config(given: &FlagValues) -> MaintenanceConfig {
         },
         auto_defragment: boolean(given, "auto-defrag"),
         auto_disarm: boolean(given, "auto-disarm"),
+        early_compaction: boolean(given, "early-compaction"),
         hash_checks: feature_gates::hash_checks(given),
     }
 }

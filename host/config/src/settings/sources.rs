@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::ConfigError;
 use super::parse::{self, FlagValues, Notice, boolean, path, text};
+use super::value::Value;
 use super::{Invocation, beside_file, deprecated, file, help};
 
 /// Returns the path under which this process finds a file that the settings name.
@@ -46,12 +47,29 @@ pub(super) fn complete(
         }
         let beside = given;
         (given, notices) = file::read(&locate(path.as_ref()).to_string_lossy())?;
+        if boolean(&given, "paths-from-config-file") {
+            anchor_paths(&mut given, Path::new(&path).parent().unwrap_or(Path::new("")));
+        }
         beside_file::read(&mut given, beside, environment, &mut notices);
     } else {
         notices.extend(parse::environment(&mut given, environment)?);
     }
     notices.extend(deprecated::translate(&mut given));
     Ok((given, notices))
+}
+
+/// Makes the relative paths start at `directory`.
+fn anchor_paths(given: &mut FlagValues, directory: &Path) {
+    let anchored = |path: PathBuf| Value::Text(directory.join(path).to_string_lossy().into_owned());
+    let data = anchored(data_dir(given));
+    given.replace("data-dir", data);
+    let is_path =
+        |name: &&str| name.ends_with("-file") || name.ends_with("-dir") && *name != "data-dir";
+    for name in Vec::from_iter(given.names().filter(is_path)) {
+        if let Some(path) = path(given, name) {
+            given.replace(name, anchored(path));
+        }
+    }
 }
 
 /// The configuration file, if there is one.

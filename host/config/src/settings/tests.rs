@@ -449,6 +449,7 @@ fn flags_without_effect_produce_notices() {
 fn auth_token_flags_parse() {
     let defaults = config(&["--auth-token-ttl=0"]).auth;
     let expected = AuthConfig {
+        is_required: false,
         token: AuthToken::Simple,
         token_ttl: Duration::from_secs(300),
         bcrypt_cost: 10,

@@ -19,6 +19,7 @@ use super::SnapshotError;
 pub(crate) fn write<W: Write>(
     view: &View,
     first_machine: Option<&[u8]>,
+    saved_ms: u64,
     writer: &mut bolt::Writer<W>,
 ) -> Result<(), SnapshotError> {
     let slots = instar_apply::slots(view)?;
@@ -48,6 +49,7 @@ pub(crate) fn write<W: Write>(
         is_built_in: machine
             == instar_storage::host_table::digest_name(&component_digest(BUILT_IN)),
         machine,
+        saved_ms,
         modules: modules.collect(),
     };
     writer.bucket(BUCKET.as_bytes())?;

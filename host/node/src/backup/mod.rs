@@ -76,14 +76,17 @@ pub struct Backup {
     view: Arc<View>,
     /// The component that the cluster's log starts with, if known.
     first_machine: Option<Bytes>,
+    saved_ms: u64,
     layout: bolt::Layout,
 }
 
 impl Backup {
     /// Reads all rows.
     pub fn measure(view: Arc<View>, first_machine: Option<Bytes>) -> Result<Self, SnapshotError> {
-        let layout = write_buckets(&view, first_machine.as_deref(), bolt::Writer::measuring())?;
-        Ok(Self { view, first_machine, layout })
+        let saved_ms = instar_archive::clock::now_ms();
+        let layout =
+            write_buckets(&view, first_machine.as_deref(), saved_ms, bolt::Writer::measuring())?;
+        Ok(Self { view, first_machine, saved_ms, layout })
     }
 
     /// The size without the checksum.
@@ -96,7 +99,7 @@ impl Backup {
         let mut hashing = Hashing { sink, sum: Context::new(&SHA256) };
         let buffered = BufWriter::with_capacity(limits::BACKUP_WRITE_BYTES, &mut hashing);
         let writer = bolt::Writer::streaming(buffered, &self.layout)?;
-        write_buckets(&self.view, self.first_machine.as_deref(), writer)?;
+        write_buckets(&self.view, self.first_machine.as_deref(), self.saved_ms, writer)?;
         Ok(hashing.sink.write_all(hashing.sum.finish().as_ref())?)
     }
 }
@@ -121,6 +124,7 @@ impl<W: Write> Write for Hashing<W> {
 fn write_buckets(
     view: &View,
     first_machine: Option<&[u8]>,
+    saved_ms: u64,
     mut writer: bolt::Writer<impl Write>,
 ) -> Result<bolt::Layout, SnapshotError> {
     let added = added_rows(view)?;
@@ -138,7 +142,7 @@ fn write_buckets(
             }
         }
     }
-    extra_buckets::write(view, first_machine, &mut writer)?;
+    extra_buckets::write(view, first_machine, saved_ms, &mut writer)?;
     Ok(writer.finish()?)
 }
 

@@ -34,6 +34,26 @@ pub struct Subject {
     pub view: Arc<View>,
     pub commands: Vec<instar_runtime::Entry>,
     pub room: Room,
+    /// The member's memory limit.
+    pub member_memory_bytes: u64,
+}
+
+/// `rebuild` makes a second copy of the key index. The dry run ends at this share of the memory limit.
+const MEMORY_PERCENT: u64 = 85;
+
+impl Subject {
+    fn check_space(&self) -> Result<(), String> {
+        let most = self.member_memory_bytes / 100 * MEMORY_PERCENT;
+        if instar_config::Caches::used_bytes().is_some_and(|used| used > most) {
+            return Err(
+                "this member has too little memory for the dry run: raise its limit".to_owned()
+            );
+        }
+        let pinned = self.view.check_pinned();
+        pinned.map_err(|error| {
+            format!("overwritten data stays on disk during the dry run, and {error}")
+        })
+    }
 }
 
 /// What a dry run has found so far.
@@ -98,7 +118,7 @@ struct Run<'a, 'o> {
 
 impl Run<'_, '_> {
     fn all_parts(&mut self) -> Result<(), Unproven> {
-        let Subject { machine, trusted, view, commands, slots, room } = self.subject;
+        let Subject { machine, trusted, view, commands, slots, room, .. } = self.subject;
         let replayed = self.phase("replaying the last entries", |progress| {
             replay(machine, trusted, view, commands, progress)
         })?;
@@ -199,14 +219,9 @@ impl Run<'_, '_> {
         let mut space = Ok(());
         let result = work(&mut |rows_read, rows| {
             (self.report.dry_run.rows_read, self.report.dry_run.rows) = (rows_read, rows);
-            space = self.subject.view.check_pinned();
+            space = self.subject.check_space();
             if space.is_ok() { (self.observer)(&self.report) } else { ControlFlow::Break(()) }
         });
-        match space {
-            Ok(()) => result,
-            Err(error) => Err(Unproven::Incomplete(format!(
-                "overwritten data stays on disk during the dry run, and {error}"
-            ))),
-        }
+        space.map_err(Unproven::Incomplete).and(result)
     }
 }

@@ -37,6 +37,8 @@ pub struct Runner {
     pub upload_views: Arc<UploadViews>,
     /// For the copy of the state that a large migration needs.
     pub directory: PathBuf,
+    /// The member's memory limit.
+    pub memory_bytes: u64,
     /// Held by the one that runs, until its thread has ended.
     pub turn: Arc<Mutex<()>>,
 }
@@ -153,7 +155,11 @@ impl Runner {
             slots,
             view,
             commands,
-            room: Room { memory_bytes: DRY_RUN_MEMORY_BYTES, directory: self.directory.clone() },
+            room: Room {
+                memory_bytes: DRY_RUN_MEMORY_BYTES.min(self.memory_bytes / 8),
+                directory: self.directory.clone(),
+            },
+            member_memory_bytes: self.memory_bytes,
         })
     }
 }

@@ -66,6 +66,7 @@ impl Preparer {
         registry: Arc<ComponentRegistry>,
         views: Views,
         upload_views: Arc<UploadViews>,
+        memory_bytes: Option<u64>,
     ) -> Self {
         let runner = Arc::new(Runner {
             registry: registry.clone(),
@@ -73,6 +74,7 @@ impl Preparer {
             upload_views: upload_views.clone(),
             directory: raft.peers.snapshot_directory().join("dry-run"),
             turn: Arc::default(),
+            memory_bytes: memory_bytes.unwrap_or(u64::MAX),
         });
         Self {
             runner,

@@ -140,6 +140,7 @@ fn report_of(
     replica.apply_to(log, log.last_index());
     let directory = tempfile::tempdir().expect("a directory");
     let runner = Runner {
+        memory_bytes: u64::MAX,
         registry: registry.clone(),
         views: replica.applier().state().views(),
         upload_views: Arc::default(),

@@ -313,6 +313,7 @@ fn run(
     let node = runtime
         .block_on(Node::start(
             NodeOptions {
+                memory_bytes: None,
                 raft: options,
                 slow_apply: Duration::from_secs(1),
                 upgrade: Default::default(),

@@ -82,7 +82,7 @@ impl Upgrade {
         origin: Origin,
         settings: Settings,
     ) -> Arc<Self> {
-        let planner = Planner::new(machines.clone(), settings.quota_bytes);
+        let planner = Planner::new(machines.clone(), shared.status.budget.clone());
         // A new cluster has no environment yet.
         let has_environment =
             host_table::slots(&*views.latest()).is_ok_and(|it| !it.environment.is_empty());

@@ -13,7 +13,7 @@ use instar_apply::machine::{environment, schema};
 use instar_config::machine_library::is_older;
 use instar_config::{Environment, PRODUCT_VERSION};
 use instar_runtime::{BUILT_IN_VERSION, ComponentRegistry};
-use instar_storage::{StorageError, View};
+use instar_storage::{DiskBudget, StorageError, View};
 use parking_lot::Mutex;
 use proto::instar::log::{ModuleSlot, Ready, Slots, UpgradeProgress};
 use proto::instar::v1::dry_run::Status;
@@ -105,16 +105,16 @@ struct Subject<'a> {
 pub struct Planner {
     machines: Arc<ComponentRegistry>,
     finder: Finder,
-    quota_bytes: Option<u64>,
+    budget: DiskBudget,
     /// Why a check on this member has ruled out the successor of a module, by that module's digest. Another
     /// leader repeats the check.
     refused: Mutex<BTreeMap<Bytes, String>>,
 }
 
 impl Planner {
-    pub fn new(machines: Arc<ComponentRegistry>, quota_bytes: Option<u64>) -> Self {
+    pub fn new(machines: Arc<ComponentRegistry>, budget: DiskBudget) -> Self {
         let finder = Finder::new(machines.clone());
-        Self { machines, finder, quota_bytes, refused: Mutex::default() }
+        Self { machines, finder, budget, refused: Mutex::default() }
     }
 
     /// Makes later plans leave a module.
@@ -126,7 +126,8 @@ impl Planner {
     pub fn plan(&self, view: &View, voters: &[u64], disk_bytes: u64) -> Result<Plan, StorageError> {
         let slots = host_table::slots(view)?;
         let in_use_bytes = view.size().in_use_bytes();
-        let quota_left = self.quota_bytes.map_or(u64::MAX, |it| it.saturating_sub(in_use_bytes));
+        let quota_left =
+            self.budget.quota_bytes().map_or(u64::MAX, |it| it.saturating_sub(in_use_bytes));
         let subject =
             Subject { view, slots: &slots, voters, room_bytes: disk_bytes.min(quota_left) };
         let machine = self.finder.machine().map(|it| (None, it));

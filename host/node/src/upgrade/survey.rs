@@ -31,8 +31,6 @@ pub struct Settings {
     pub uploads: Uploads,
     /// `None` holds the upgrade.
     pub auto_finalise_delay: Option<Duration>,
-    /// `None` without a quota.
-    pub quota_bytes: Option<u64>,
 }
 
 /// What all members, including learners, have reported at one time.

@@ -106,6 +106,10 @@ impl ServiceStatus {
         self.update(|it| it.is_corrupt = is_corrupt);
     }
 
+    pub fn set_compiling(&self, is_compiling: bool) {
+        self.update(|it| it.is_compiling = is_compiling);
+    }
+
     pub(super) fn set_damaged(&self, damage: &StorageError) {
         if self.update(|it| it.damage = it.damage.take().or(Some(damage.to_string().into()))) {
             metrics().maintenance.damage.detected.inc();

@@ -17,6 +17,9 @@ const UNREACHED: &str = "the other members have a leader, but it cannot connect 
     the firewall and the MTU between them, run `instarctl member update` if this member has moved, and \
     use another member meanwhile";
 
+const COMPILING: &str = "this member is compiling a module or the state machine, which takes some \
+    seconds; use another member meanwhile";
+
 /// Why a member cannot use its state. It then serves neither requests nor streams, and does not
 /// respond to peers as their leader. It keeps replicating the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -83,6 +86,7 @@ pub(super) struct Conditions {
     /// The applied index at which entries or a snapshot did not fit on the disk, and the error.
     pub lack_of_space: Option<(u64, Arc<str>)>,
     pub is_corrupt: bool,
+    pub is_compiling: bool,
     pub damage: Option<Arc<str>>,
     /// `Stalled` or `CatchingUp`.
     pub stall: Option<OutOfService>,
@@ -111,6 +115,7 @@ impl Conditions {
             }
             (Role::Unreached, _) => Some((ServingState::NoEntries, UNREACHED.into())),
             (_, Some(why)) => Some((why.state(), why.to_string().into())),
+            _ if self.is_compiling => Some((ServingState::Compiling, COMPILING.into())),
             (Role::Leader { cannot_commit: Some(reason) }, None) => {
                 Some((ServingState::CannotCommit, reason.clone()))
             }
@@ -195,7 +200,8 @@ mod tests {
             [None, Some(OutOfService::Stalled("trap".into())), Some(OutOfService::CatchingUp)];
         let mut all = Vec::new();
         for (role, stall) in roles.iter().flat_map(|it| stalls.iter().map(move |of| (it, of))) {
-            all.extend((0..16).map(|bits| Conditions {
+            all.extend((0..32).map(|bits| Conditions {
+                is_compiling: bits & 16 != 0,
                 role: role.clone(),
                 disk_stall: (bits & 1 != 0).then(|| "hangs".into()),
                 lack_of_space: (bits & 2 != 0).then(|| (7, "full".into())),

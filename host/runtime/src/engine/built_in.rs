@@ -1,9 +1,9 @@
-//! Finds compiled code of the built-in state machine, so that a new data directory need not wait
-//! for the compiler.
+//! Finds compiled code of the built-in state machine and the standard modules, so that a new data
+//! directory need not wait for the compiler.
 //!
 //! Compiling it during the build would need a second build of Cranelift. Instead the finished
 //! binary compiles it once, into one of two places:
-//! 1. `instar.cwasm` next to the executable, which `instar --precompile` writes and releases ship;
+//! 1. `instar.cwasm` and `instar.modules` next to the executable, which `instar --precompile` writes and releases ship;
 //! 2. the user's cache directory, which the first start fills.
 //!
 //! Neither holds uploaded components, and a problem with either only costs a compilation.
@@ -17,8 +17,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use instar_storage::component_digest;
-use wasmtime::Engine;
 use wasmtime::component::Component;
+use wasmtime::{Engine, Module};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::cache::{self, Access, Artefact, CacheFile};
@@ -29,6 +29,7 @@ use crate::limits;
 const SHIPPED_FILE: &str = "instar.cwasm";
 /// The server may run as any user.
 const SHIPPED_MODE: u32 = 0o644;
+const SHIPPED_DIRECTORY_MODE: u32 = 0o755;
 
 /// The engine for state machines of each ruleset, in the order of [`Ruleset::ALL`].
 pub(crate) type Engines<'a> = [&'a Engine; Ruleset::ALL.len()];
@@ -38,7 +39,7 @@ pub(crate) type Engines<'a> = [&'a Engine; Ruleset::ALL.len()];
 pub enum PrecompileError {
     #[error("cannot find the path of this executable; mount /proc")]
     NoExecutable,
-    #[error("cannot compile the built-in state machine: {0:#}; check the limits on memory")]
+    #[error("cannot compile the built-in code: {0:#}; check the limits on memory")]
     Compile(wasmtime::Error),
     #[error("cannot write {0}: {1}; run this as the user who installed the executable")]
     Write(PathBuf, io::Error),
@@ -114,15 +115,76 @@ impl BuiltInCode {
             tracing::info!("compiling the built-in state machine");
             compile_component(engine, GuestKind::Machine, ruleset, component)
         };
+        self.cached_for_user(
+            engine,
+            |it| checked_file(engines, cache::path(it, digest, ruleset), digest),
+            compile,
+        )
+    }
+
+    /// Like `load`, for a standard module after its instrumentation.
+    pub(crate) fn load_module(
+        &self,
+        engine: &Engine,
+        ruleset: Ruleset,
+        rewritten: &[u8],
+    ) -> wasmtime::Result<Module> {
+        let file_in = |directory: &Path| module_file(engine, directory, ruleset, rewritten);
+        if let Some(file) = self.shipped_modules().as_deref().map(file_in) {
+            match file.read(engine) {
+                Ok(Some(compiled)) => return Ok(compiled),
+                Ok(None) => {}
+                Err(reason) => file.report(format_args!("ignoring a precompiled module: {reason}")),
+            }
+        }
+        self.cached_for_user(engine, file_in, || Module::from_binary(engine, rewritten))
+    }
+
+    fn shipped_modules(&self) -> Option<PathBuf> {
+        Some(self.shipped.as_ref()?.with_extension("modules"))
+    }
+
+    /// Writes the code of these instrumented modules next to the executable, and deletes that of others.
+    pub(crate) fn precompile_modules(
+        &self,
+        engine: &Engine,
+        ruleset: Ruleset,
+        modules: &[Vec<u8>],
+    ) -> Result<(), PrecompileError> {
+        let directory = self.shipped_modules().ok_or(PrecompileError::NoExecutable)?;
+        let unwritable = |error| PrecompileError::Write(directory.clone(), error);
+        let publish =
+            |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
+        for rewritten in modules {
+            let file = module_file(engine, &directory, ruleset, rewritten);
+            if !matches!(file.read::<Module>(engine), Ok(Some(_))) {
+                let code = engine.precompile_module(rewritten).map_err(PrecompileError::Compile)?;
+                file.write(&code)
+                    .and_then(|()| publish(&file.path, SHIPPED_MODE))
+                    .map_err(unwritable)?;
+            }
+        }
+        let digests = Vec::from_iter(modules.iter().map(|it| component_digest(it)));
+        cache::sweep(&directory, |digest| digests.contains(digest))
+            .and_then(|()| publish(&directory, SHIPPED_DIRECTORY_MODE))
+            .map_err(unwritable)
+    }
+
+    fn cached_for_user<A: Artefact>(
+        &self,
+        engine: &Engine,
+        file_in: impl FnOnce(&Path) -> CacheFile,
+        compile: impl FnOnce() -> wasmtime::Result<A>,
+    ) -> wasmtime::Result<A> {
         let Some(directory) = &self.user_cache else { return compile() };
-        let file = checked_file(engines, cache::path(directory, digest, ruleset), digest);
+        let file = file_in(directory);
         if let Err(error) = ownership::create_directory(directory) {
             file.report(format_args!("not using the user's cache directory: {error}"));
             return compile();
         }
         file.read_or(engine, || {
             if let Err(error) = make_room(directory, &file.path) {
-                file.report(format_args!("cannot delete old compiled state machines: {error}"));
+                file.report(format_args!("cannot delete old compiled code: {error}"));
             }
             compile()
         })
@@ -161,6 +223,12 @@ fn checked_file(engines: Engines<'_>, path: PathBuf, digest: &[u8; 32]) -> Cache
     let settings = engines.map(Engine::precompile_compatibility_hash);
     (digest, ENGINE_VERSION, REWRITE_VERSION, settings).hash(&mut variant);
     CacheFile { path, variant: variant.digest(), access: Access::Checked }
+}
+
+/// The file is named after the instrumented code, which all instances of a module share.
+fn module_file(engine: &Engine, directory: &Path, ruleset: Ruleset, rewritten: &[u8]) -> CacheFile {
+    let digest = component_digest(rewritten);
+    checked_file([engine; _], cache::path(directory, &digest, ruleset), &digest)
 }
 
 /// Deletes the oldest files of other builds, including any that a killed process left behind.

@@ -42,6 +42,9 @@ pub struct Manifest {
     /// Whether `machine` is the built-in state machine of the release that wrote this. 0.7.0 omits it.
     #[serde(default)]
     pub is_built_in: bool,
+    /// When the backup was saved, by the member's wall clock. 0.7.0 omits it.
+    #[serde(default)]
+    pub saved_ms: u64,
     pub modules: Vec<ModuleRecord>,
 }
 

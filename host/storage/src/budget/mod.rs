@@ -59,8 +59,8 @@ pub struct DiskBudget(Arc<Inner>);
 struct Inner {
     /// The state's volume first, and the log's volume last. That may be the same one.
     volumes: Vec<Volume>,
-    /// `--quota-backend-bytes`, unless the quota is disabled.
-    quota_bytes: Option<u64>,
+    /// 0 without a quota.
+    quota_bytes: AtomicU64,
     /// The bytes put into the state since the process started, and how many of them a checkpoint has
     /// persisted.
     put_bytes: AtomicU64,
@@ -102,7 +102,8 @@ impl DiskBudget {
         if fs::metadata(log.parent().unwrap_or(member))?.dev() != fs::metadata(member)?.dev() {
             volumes.push(Volume::open(&log.with_extension(RESERVE))?);
         }
-        let budget = Self(Arc::new(Inner { volumes, quota_bytes, ..Inner::default() }));
+        let budget = Self(Arc::new(Inner { volumes, ..Inner::default() }));
+        budget.set_quota(quota_bytes);
         budget.measure();
         Ok(budget)
     }
@@ -299,7 +300,7 @@ impl DiskBudget {
     /// How much the member's files may still grow before they exceed the volume size that the manual
     /// recommends for the quota (`limits::DISK_QUOTAS`).
     pub fn allowance_bytes(&self) -> u64 {
-        let Some(quota_bytes) = self.0.quota_bytes else { return UNLIMITED_BYTES };
+        let Some(quota_bytes) = self.quota_bytes() else { return UNLIMITED_BYTES };
         let bound =
             quota_bytes.saturating_mul(limits::DISK_QUOTAS).saturating_add(limits::DISK_BASE_BYTES);
         let reserve = limits::DISK_RESERVE_MARGINS * self.margin_bytes();
@@ -321,7 +322,7 @@ impl DiskBudget {
         let unused_log_bytes = self.file_space(DataFile::Log).unused;
         let is_at_bound =
             self.allowance_bytes() <= unused_log_bytes + limits::DISK_RESERVE_MARGINS * margin;
-        if is_at_bound && self.0.quota_bytes < Some(pinned_bytes) {
+        if is_at_bound && self.quota_bytes() < Some(pinned_bytes) {
             Err(MustEnd::AtBound)
         } else {
             Ok(())
@@ -331,6 +332,15 @@ impl DiskBudget {
     /// Sets whether a write that finds no space waits for space, as it does in a running member, or fails.
     pub fn set_running(&self, is_running: bool) {
         self.0.is_running.store(is_running, Relaxed);
+    }
+
+    /// The quota that is in effect, if there is one.
+    pub fn quota_bytes(&self) -> Option<u64> {
+        Some(self.0.quota_bytes.load(Relaxed)).filter(|bytes| *bytes > 0)
+    }
+
+    pub fn set_quota(&self, bytes: Option<u64>) {
+        self.0.quota_bytes.store(bytes.unwrap_or(0), Relaxed);
     }
 
     pub fn is_running(&self) -> bool {

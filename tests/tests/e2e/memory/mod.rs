@@ -23,7 +23,7 @@ const LARGE_VALUES: Shape = Shape { keys: 400, key_bytes: 24, value_bytes: 1_000
 /// The commands that `writes` runs.
 const WRITING: [&str; 6] = ["compaction", "del", "import", "member", "module", "watch"];
 /// The commands whose requests do not grow with the store, or are those of a command that is tried.
-const SMALL: [&str; 24] = [
+const SMALL: [&str; 27] = [
     "alarm",
     "archive",
     "auth",
@@ -35,12 +35,15 @@ const SMALL: [&str; 24] = [
     "elect",
     "hashkv",
     "help",
+    "init",
+    "limits",
     "lock",
     "make-mirror",
     "migrate",
     "move-leader",
     "options",
     "promote",
+    "provision",
     "put",
     "rehearse",
     "role",

@@ -35,7 +35,7 @@ pub const COMMANDS: [(&str, Outcome); 19] = [
     ("top --by size", Outcome::Succeeds),
     ("defrag", Outcome::Succeeds),
     ("machine put machine.wasm", Outcome::Succeeds),
-    ("machine prepare DIGEST", Outcome::Succeeds),
+    ("machine prepare DIGEST", Outcome::MayBeRefused),
 ];
 
 pub async fn run_commands(store: &Store) -> Result<()> {

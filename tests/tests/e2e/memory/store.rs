@@ -144,7 +144,8 @@ impl Store {
 
     /// A refusal must say what to do instead, and must leave the store as it was.
     pub async fn expect_refusal(&self, error: &str) -> Result<()> {
-        ensure!(error.contains("read in pages, or use RangeStream"), "{error}");
+        let remedies = ["read in pages, or use RangeStream", "too little memory for the dry run"];
+        ensure!(remedies.iter().any(|remedy| error.contains(remedy)), "{error}");
         let left = self.count().await?;
         ensure!(left == (self.shape.keys, self.filled_at), "{left:?} after: {error}");
         Ok(())

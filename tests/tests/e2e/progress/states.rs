@@ -90,8 +90,10 @@ pub async fn commands_beside_each_state(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     // `DiskStalled` needs it. Among the failures below, the runner would not see that the case is skipped.
     require_dynamic_server()?;
-    // No fault holds a member in `CatchingUp`. It shares every decision with `Stalled`.
-    let states = ServingState::ALL.into_iter().filter(|it| *it != ServingState::CatchingUp);
+    // No fault holds a member in `CatchingUp` or `Compiling`. They share their decisions with `Stalled`.
+    let states = ServingState::ALL
+        .into_iter()
+        .filter(|it| ![ServingState::CatchingUp, ServingState::Compiling].contains(it));
     let checks = states.map(async |state| {
         let ctx = TestContext { directory: ctx.directory.join(state.label()), ..ctx.clone() };
         let failure = check(&ctx, state).await.err();
@@ -168,7 +170,9 @@ impl Scene {
                 fs::remove_file(member.data_directory.join("member/first-machine"))?;
                 member.spawn()?;
             }
-            ServingState::CatchingUp | ServingState::Unknown => unreachable!("no fault leads here"),
+            ServingState::CatchingUp | ServingState::Compiling | ServingState::Unknown => {
+                unreachable!("no fault leads here")
+            }
         }
         // Most faults show only under a write, which they may hold up.
         drop(within(ATTEMPT_TIMEOUT, client.put("key", &random_text(3_000))).await);

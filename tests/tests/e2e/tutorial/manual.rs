@@ -76,6 +76,19 @@ pub async fn migration_commands_run(ctx: TestContext) -> Result<Verdict> {
     run_pages(&ctx, &MIGRATION_PAGES, &programs).await
 }
 
+/// The production page, with loopback addresses for its hosts and a directory for its bucket.
+pub async fn production_commands_run(ctx: TestContext) -> Result<Verdict> {
+    let etcd = needs_etcd!();
+    let (path, text) = page!("docs/production.md");
+    let [high, low] = tests::cluster::free_port().to_be_bytes();
+    let archive = ctx.directory.join("archive");
+    fs::create_dir(&archive)?;
+    let text = text
+        .replace("10.0.0.", &format!("127.{high}.{low}."))
+        .replace("s3://bucket/prod", &format!("file://{}", archive.display()));
+    run_pages(&ctx, &[(path, &text)], &[("etcdctl", etcd.etcdctl.clone())]).await
+}
+
 async fn run_pages(
     ctx: &TestContext,
     pages: &[(&str, &str)],

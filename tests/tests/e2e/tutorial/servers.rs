@@ -73,6 +73,8 @@ impl Servers {
     pub fn start(&mut self, command: &str, ports: &mut Ports) -> Result<()> {
         let (program, flags) = command.split_once(' ').unwrap_or((command, ""));
         let name = flags.split(' ').find_map(|flag| flag.strip_prefix("--name="));
+        // The folder of a configuration file has the member's name.
+        let name = name.or_else(|| flags.strip_suffix("/instar.yaml")?.rsplit('/').next());
         let command = ports.localize(&format!("{program} {DEFAULT_URLS} {flags}"));
         self.spawn(name.unwrap_or("default"), command)
     }

@@ -109,9 +109,24 @@ impl KvBackend for NodeBackend {
         }
     }
 
-    async fn wait_for_removals(&self, bytes: u64) -> Result<(), RequestError> {
-        let freed = tokio::time::timeout(self.shared.request_timeout, self.freed(bytes));
-        freed.await.unwrap_or(Ok(()))
+    async fn wait_for_removals(&self, bytes: u64) -> Result<bool, RequestError> {
+        let (node, timeout) = (&self.shared.node, self.shared.request_timeout);
+        let size = node.status.budget.quota_bytes().unwrap_or(u64::MAX).saturating_sub(bytes);
+        let has_room = || self.shared.views.latest().size().in_use_bytes() < size;
+        let Some(early) = node.early_compaction.get() else {
+            tokio::time::timeout(timeout, self.freed(size)).await.unwrap_or(Ok(()))?;
+            return Ok(has_room());
+        };
+        let made_room = async {
+            while !has_room() {
+                if !early.make_room(bytes).await {
+                    return false;
+                }
+            }
+            true
+        };
+        // The compaction goes on, so the client should retry. An alarm would stop all writes.
+        tokio::time::timeout(timeout, made_room).await.map_err(|_| RequestError::NotProposed)
     }
 
     /// Compaction proceeds in steps through the log, so check again after each applied entry.

@@ -46,6 +46,14 @@ impl MemberBackend for NodeBackend {
         self.shared.views.latest().size().in_use_bytes()
     }
 
+    fn quota_bytes(&self) -> Option<u64> {
+        self.shared.node.status.budget.quota_bytes()
+    }
+
+    fn reload_limits(&self) {
+        self.shared.node.reload_limits();
+    }
+
     fn write_room(&self) -> &WriteRoom {
         &self.shared.node.status.room
     }
@@ -92,7 +100,7 @@ impl StatusBackend for NodeBackend {
     fn backup_age(&self) -> Duration {
         let archive = self.shared.archive.as_ref().map(|progress| progress.status());
         let lag = archive.filter(|it| it.revision > 0).map(|it| Duration::from_millis(it.lag_ms));
-        self.shared.last_backup.age().min(lag.unwrap_or(Duration::MAX))
+        self.shared.node.last_backup.age().min(lag.unwrap_or(Duration::MAX))
     }
 
     fn status(&self) -> NodeStatus {
@@ -170,6 +178,7 @@ impl MetricsBackend for NodeBackend {
     }
 
     async fn module_usage(&self) -> BTreeMap<String, ModuleUsage> {
+        self.shared.node.live_bytes.refresh(&self.shared.views);
         module_usage::usage(&self.shared).await.unwrap_or_else(|error| {
             tracing::warn!(error = %error, "cannot read the modules' usage");
             BTreeMap::new()
