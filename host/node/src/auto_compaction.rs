@@ -5,7 +5,6 @@
 //! restart its scan, so with a short period none would ever reach the last keys.
 
 pub mod early;
-pub mod history_size;
 mod periodic;
 mod samples_file;
 

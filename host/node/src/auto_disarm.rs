@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_env::tick;
-use instar_runtime::ActiveQuerier;
 use instar_storage::Views;
 use proto::{Alarm, AlarmKind};
 
@@ -22,7 +21,8 @@ const FULL_PERCENT: u64 = 90;
 const UNUSED_PERCENT: u64 = 40;
 
 /// Runs on the Raft runtime until it shuts down.
-pub async fn run(node: Arc<Node>, views: Views, mut reader: ActiveQuerier) {
+pub async fn run(node: Arc<Node>, views: Views) {
+    let mut reader = node.machines.reader();
     let mut failed_at_peak = None;
     loop {
         tick::sleep(INTERVAL).await;

@@ -12,6 +12,7 @@ pub mod backup;
 mod compiling;
 pub mod defragment;
 pub mod history;
+pub mod history_size;
 pub mod integrity;
 pub mod kv_requests;
 pub(crate) mod leader_tasks;
@@ -40,7 +41,7 @@ pub mod upload;
 pub mod watch;
 
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -70,9 +71,6 @@ use parking_lot::Mutex;
 pub use peer_handler::{LoadRequests, StatusRequests};
 use tokio::sync::mpsc;
 
-use self::auto_compaction::early::EarlyCompaction;
-use self::auto_compaction::history_size::LiveBytesMeter;
-use self::backup::LastBackup;
 use self::defragment::{DefragmentError, Pace};
 use self::leader_tasks::LeaderTasks;
 use self::live_limits::LiveLimits;
@@ -102,10 +100,6 @@ pub struct Node {
     pub times: Arc<RevisionTimes>,
     pub upgrade: Arc<Upgrade>,
     pub limits: Arc<LiveLimits>,
-    pub last_backup: Arc<LastBackup>,
-    /// Set with `--early-compaction`.
-    pub early_compaction: OnceLock<EarlyCompaction>,
-    pub live_bytes: LiveBytesMeter,
     views: Views,
     /// Taken when the member stops, which ends the thread.
     apply: Mutex<Option<ApplyThread>>,
@@ -127,7 +121,7 @@ impl Node {
     /// Starts the apply thread, consensus and the background tasks, in that order. Must be called
     /// on the Raft runtime.
     pub async fn start(
-        mut options: NodeOptions,
+        options: NodeOptions,
         log: (Log, LogState),
         replica: RecoveredState,
         observers: Vec<Arc<dyn Observer>>,
@@ -142,22 +136,13 @@ impl Node {
         let module_timers = module_timers::ModuleTimers::new(shared, views.clone());
         let first_machine = machines.first().unwrap_or_default();
         let origin = upgrade::Origin::of(builder.options(), shared, &log_state, &first_machine);
-        let live_limits = options.upgrade.start_flags.limits.clone();
-        live_limits.reload(&views, &status.budget);
-        let last_backup = Arc::new(LastBackup::open(&directory));
-        options.upgrade.start_flags.last_backup = Some(last_backup.clone());
+        let live_limits = options.upgrade.start_flags.limits.follow(&views, &status.budget);
         let upgrade = Upgrade::start(shared, &views, &machines, origin, options.upgrade);
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
         let outputs = applier.outputs().clone();
         let ApplyOutputs { digests, feed, shadows, upload_views, mounts, waiters, times } = outputs;
         let (apply, thread) = ApplyThread::start(applier)?;
-        let preparer = Preparer::new(
-            shared,
-            machines.clone(),
-            views.clone(),
-            upload_views,
-            options.memory_bytes,
-        );
+        let preparer = Preparer::new(shared, &machines, &views, upload_views, options.memory_bytes);
 
         let (peer_lease_sender, peer_ttl_batches) = mpsc::channel(limits::PEER_TTL_BATCHES);
         let (status_sender, status_requests) = mpsc::channel(limits::PEER_STATUS_REQUESTS);
@@ -177,15 +162,12 @@ impl Node {
         let raft =
             builder.start(Arc::new(apply.clone()), Arc::new(handler), peer_listeners).await?;
 
-        let (ttl_batches, lease_requests) = mpsc::channel(limits::READ_INDEX_BATCHES);
-        let timeout = raft.request_timeout();
-        tokio::spawn(lease_queries::run(raft.leader_client(), timeout, lease_requests));
         tokio::spawn(preparer.run());
         tokio::spawn(module_timers.run());
-        tokio::spawn(live_limits.clone().follow(views.clone(), status.budget.clone()));
         spawn_machine_tasks(views.clone(), &machines, &status, handles.own());
 
         Ok(Arc::new(Self {
+            ttl_batches: start_lease_queries(&raft),
             raft,
             status,
             apply: Mutex::new(Some(apply)),
@@ -199,14 +181,10 @@ impl Node {
             times,
             upgrade,
             limits: live_limits,
-            last_backup,
-            early_compaction: OnceLock::new(),
-            live_bytes: LiveBytesMeter::default(),
             views,
             directory,
             handles,
             threads: Mutex::new(vec![log_thread, thread]),
-            ttl_batches,
             peer_ttl_batches: Mutex::new(Some(peer_ttl_batches)),
             status_requests: Mutex::new(Some(status_requests)),
             load_requests: Mutex::new(Some(load_requests)),
@@ -374,6 +352,12 @@ fn spawn_machine_tasks(
         handle.clone(),
     ));
     tokio::spawn(LeaderTasks { views, status: status.clone(), handle }.run(machines.reader()));
+}
+
+fn start_lease_queries(raft: &Consensus) -> mpsc::Sender<TtlBatch> {
+    let (batches, requests) = mpsc::channel(limits::READ_INDEX_BATCHES);
+    tokio::spawn(lease_queries::run(raft.leader_client(), raft.request_timeout(), requests));
+    batches
 }
 
 fn raft_links(shared: &Shared<Outcome>) -> RaftLinks {

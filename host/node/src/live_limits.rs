@@ -2,21 +2,26 @@
 //!
 //! A member notices a change within `INTERVAL`, and at once before it refuses a write or reports its quota.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use instar_config::AutoCompaction;
 use instar_env::tick;
 use instar_storage::{DiskBudget, Views};
 use proto::instar::v1::{ClusterLimits, LimitsResponse, Retention};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The size of a write that does not fit, and the channel that says whether it should try again.
+pub(crate) type RoomRequest = (u64, oneshot::Sender<bool>);
 
 #[derive(Debug, Default)]
 pub struct LiveLimits {
     flags: ClusterLimits,
     cluster: watch::Sender<ClusterLimits>,
+    /// Set with `--early-compaction`.
+    room_requests: OnceLock<mpsc::Sender<RoomRequest>>,
 }
 
 impl LiveLimits {
@@ -31,7 +36,7 @@ impl LiveLimits {
         };
         let quota_bytes = Some(quota_bytes.map_or(-1, u64::cast_signed));
         let flags = ClusterLimits { quota_bytes, retention: Some(retention) };
-        Self { flags, cluster: watch::Sender::default() }
+        Self { flags, ..Self::default() }
     }
 
     /// Reads the cluster's values, and gives `budget` the quota.
@@ -51,11 +56,36 @@ impl LiveLimits {
         });
     }
 
-    pub(crate) async fn follow(self: Arc<Self>, views: Views, budget: DiskBudget) {
-        loop {
-            tick::sleep(INTERVAL).await;
-            self.reload(&views, &budget);
-        }
+    /// Reloads now and from now on. Call it on the Raft runtime.
+    pub(crate) fn follow(self: &Arc<Self>, views: &Views, budget: &DiskBudget) -> Arc<Self> {
+        self.reload(views, budget);
+        let (limits, views, budget) = (self.clone(), views.clone(), budget.clone());
+        tokio::spawn(async move {
+            loop {
+                tick::sleep(INTERVAL).await;
+                limits.reload(&views, &budget);
+            }
+        });
+        self.clone()
+    }
+
+    pub(crate) fn accept_room_requests(&self, capacity: usize) -> mpsc::Receiver<RoomRequest> {
+        let (sender, requests) = mpsc::channel(capacity);
+        self.room_requests.set(sender).expect("early compaction starts once");
+        requests
+    }
+
+    pub fn compacts_early(&self) -> bool {
+        self.room_requests.get().is_some()
+    }
+
+    /// Waits for an early compaction. Returns false if none makes room for a write of this size.
+    pub async fn make_room(&self, bytes: u64) -> bool {
+        let (Some(requests), (reply, replied)) = (self.room_requests.get(), oneshot::channel())
+        else {
+            return false;
+        };
+        requests.send((bytes, reply)).await.is_ok() && replied.await == Ok(true)
     }
 
     pub fn describe(&self) -> LimitsResponse {

@@ -159,6 +159,8 @@ fn serve(
 
     let options = node_options(config, &data, is_forced, connector, build.commit);
     let request_timeout = options.raft.request_timeout;
+    let last_backup =
+        options.upgrade.start_flags.last_backup.clone().expect("a server has a directory");
     let lessor = Arc::new(new_lessor(config, &machines.active()));
     let log_reader = log.0.reader();
     let start = RaftStart::new(config, &data, options, log, replica, lessor.clone(), peers);
@@ -176,6 +178,8 @@ fn serve(
     let shared = Shared {
         node: raft.node().clone(),
         archive: archiver.as_ref().map(|archiver| archiver.progress()),
+        last_backup,
+        live_bytes: Arc::default(),
         views,
         scheduler: new_scheduler(config, raft.node(), request_timeout),
         machines: machines.clone(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use instar_config::{ClusterState, Config, Discovery, ListenerKind, Url};
 use instar_net::tls::CertificateFile;
 use instar_node::NodeOptions;
+use instar_node::backup::LastBackup;
 use instar_node::lease::Lessor;
 use instar_node::live_limits::LiveLimits;
 use instar_node::start_flags::StartFlags;
@@ -103,7 +104,7 @@ pub(super) fn node_options(
     };
     let upgrade = upgrade::Settings {
         commit,
-        start_flags: start_flags(config),
+        start_flags: start_flags(config, data),
         uploads: uploads(config),
         auto_finalise_delay: config.auto_finalise_delay,
     };
@@ -111,12 +112,12 @@ pub(super) fn node_options(
     NodeOptions { raft, slow_apply: config.maintenance.slow_apply, upgrade, memory_bytes }
 }
 
-fn start_flags(config: &Config) -> StartFlags {
+fn start_flags(config: &Config, data: &DataDir) -> StartFlags {
     StartFlags {
         forces_new_cluster: config.force_new_cluster,
         limits: Arc::new(LiveLimits::new(config.quota_bytes(), config.auto_compaction)),
         safeguards: safeguards(config),
-        last_backup: None,
+        last_backup: Some(Arc::new(LastBackup::open(data.files()))),
         unsafe_settings: config.unsafe_settings().map(str::to_owned).collect(),
         listed_members: config.auto_join.as_ref().map(|_| config.initial_cluster.members.clone()),
     }

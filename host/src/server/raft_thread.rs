@@ -9,7 +9,6 @@ use instar_config::{Config, HashChecksConfig};
 use instar_env::panics;
 use instar_env::thread::{self, JoinHandle};
 use instar_env::{Runtime, RuntimeHandle, mpsc};
-use instar_node::auto_compaction::early::EarlyCompaction;
 use instar_node::integrity::hash_checks::HashChecks;
 use instar_node::integrity::{monitor, scrub};
 use instar_node::lease::Lessor;
@@ -109,11 +108,7 @@ impl RaftThread {
                     ));
                     tokio::spawn(history::begin(node.clone(), views.clone()));
                     if start.auto_disarm {
-                        tokio::spawn(auto_disarm::run(
-                            node.clone(),
-                            views.clone(),
-                            machines.reader(),
-                        ));
+                        tokio::spawn(auto_disarm::run(node.clone(), views.clone()));
                     }
                     tokio::spawn(repair::run(node.clone()));
                     tokio::spawn(instar_node::lost_writes_alarm::raise_if_due(node.clone()));
@@ -135,8 +130,7 @@ impl RaftThread {
                         tokio::spawn(auto_defragment::run(node.clone(), views.clone()));
                     }
                     if start.early_compaction {
-                        node.early_compaction
-                            .get_or_init(|| EarlyCompaction::start(node.clone(), views.clone()));
+                        auto_compaction::early::start(node.clone(), views.clone());
                     }
                     tokio::spawn(auto_compaction::run(start.directory, node.clone(), views));
                     // A dropped sender also means stop: the process is exiting on an error.

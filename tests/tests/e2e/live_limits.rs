@@ -127,6 +127,7 @@ async fn standard_module_needs_no_uploads(ctx: TestContext) -> Result<Verdict> {
         "configure visits --mount /rpc/",
         "disable visits",
         "activate visits",
+        "disable visits",
         "remove visits",
     ] {
         ctl.succeeds(&format!("module {command}")).await?;

@@ -13,7 +13,6 @@ use proto::etcdserverpb as pb;
 use super::{CHECKSUM_BYTES, SECTOR_BYTES};
 use crate::client::Client;
 use crate::command_line::Invocation;
-use crate::commands::cluster::endpoint;
 use crate::commands::rpc;
 use crate::failure::{self, Failure};
 use crate::output::line;
@@ -65,7 +64,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 /// Chooses the endpoint that serves, and has applied the most entries.
 async fn healthy_member(invocation: &Invocation, settings: &Settings) -> Result<Settings, Failure> {
     let status = async |address: &String| {
-        let client = endpoint::connect(invocation, settings, address).await?;
+        let client =
+            Client::connect(&settings.at(address), Some(invocation.duration("command-timeout")))
+                .await?;
         rpc!(client, Read, maintenance.status(pb::StatusRequest {}))
     };
     let statuses = join_all(settings.endpoints.iter().map(status)).await;

@@ -8,6 +8,8 @@ use std::time::Duration;
 use instar_config::Environment;
 use instar_node::Node;
 use instar_node::archive::Progress;
+use instar_node::backup::LastBackup;
+use instar_node::history_size::LiveBytesMeter;
 use instar_node::scheduler::Scheduler;
 use instar_runtime::{CallError, ComponentRegistry, Fault, LocalFailure, QueryError};
 use instar_storage::{StorageError, Views};
@@ -22,6 +24,8 @@ use crate::limits::QUERY_RESPONSE_BYTES;
 pub struct Shared {
     pub node: Arc<Node>,
     pub archive: Option<Arc<Progress>>,
+    pub last_backup: Arc<LastBackup>,
+    pub live_bytes: Arc<LiveBytesMeter>,
     pub views: Views,
     pub scheduler: Arc<Scheduler>,
     pub machines: Arc<ComponentRegistry>,

@@ -71,16 +71,7 @@ pub(crate) async fn unary<C: AdminBackend>(
         Method::UpgradeFinalise => {
             return Ok(Frame::message(&upgrade::finalise(caught_up(service).await?).await?));
         }
-        Method::ClusterLimits => {
-            decode::<pb::LimitsRequest>(message)?;
-            return Ok(Frame::message(&live_limits::get(caught_up(service).await?.shared)));
-        }
-        Method::SetLimits => {
-            let request = decode(message)?;
-            return Ok(Frame::message(
-                &live_limits::set(caught_up(service).await?, request).await?,
-            ));
-        }
+        Method::ClusterLimits | Method::SetLimits => return live(service, method, message).await,
         Method::SkipRevisions => {
             decode::<pb::SkipRevisionsRequest>(message)?;
             upgrade::skip_revisions(caught_up(service).await?).await?;
@@ -115,6 +106,22 @@ pub(crate) async fn unary<C: AdminBackend>(
         _ => service.backend.read_index().await?,
     }
     Ok(Frame::message(&list_with_probes(admin.shared).await?))
+}
+
+/// Cluster.Limits and Cluster.SetLimits.
+async fn live<C: AdminBackend>(
+    service: &Service<C>,
+    method: Method,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let limits = if method == Method::SetLimits {
+        let request = decode(message)?;
+        live_limits::set(caught_up(service).await?, request).await?
+    } else {
+        decode::<pb::LimitsRequest>(message)?;
+        live_limits::get(caught_up(service).await?.shared)
+    };
+    Ok(Frame::message(&limits))
 }
 
 /// Without `--machine-upgrades`, a client may end only the probation that an upgrade has begun.

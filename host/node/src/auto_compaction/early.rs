@@ -13,12 +13,13 @@ use std::time::Duration;
 use instar_env::tick;
 use instar_metrics::metrics;
 use instar_storage::Views;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::history_size::{self, HistorySize};
 use super::{compact, is_compacting, revision};
 use crate::Node;
+use crate::history_size::{self, HistorySize};
+use crate::live_limits::RoomRequest;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -33,25 +34,10 @@ const PAUSE_FACTOR: u32 = 50;
 /// The writes that can wait for the next round. Others wait for a place.
 const REQUESTS: usize = 1_024;
 
-/// The size of a write, and the channel that says whether it should try again.
-type Request = (u64, oneshot::Sender<bool>);
-
-/// Lets writes wait for a round.
-pub struct EarlyCompaction(mpsc::Sender<Request>);
-
-impl EarlyCompaction {
-    /// Call it on the Raft runtime.
-    pub fn start(node: Arc<Node>, views: Views) -> Self {
-        let (sender, requests) = mpsc::channel(REQUESTS);
-        tokio::spawn(Compactor { node, views, futile: None }.run(requests));
-        Self(sender)
-    }
-
-    /// Returns false if dropping history makes no room for a write of this size.
-    pub async fn make_room(&self, bytes: u64) -> bool {
-        let (reply, replied) = oneshot::channel();
-        self.0.send((bytes, reply)).await.is_ok() && replied.await == Ok(true)
-    }
+/// Call it on the Raft runtime.
+pub fn start(node: Arc<Node>, views: Views) {
+    let requests = node.limits.accept_room_requests(REQUESTS);
+    tokio::spawn(Compactor { node, views, futile: None }.run(requests));
 }
 
 /// A measurement that has found nothing to drop.
@@ -69,7 +55,7 @@ struct Compactor {
 }
 
 impl Compactor {
-    async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
+    async fn run(mut self, mut requests: mpsc::Receiver<RoomRequest>) {
         loop {
             let mut waiting = Vec::new();
             tokio::select! {

@@ -63,8 +63,8 @@ pub struct Preparer {
 impl Preparer {
     pub fn new(
         raft: &Shared<Outcome>,
-        registry: Arc<ComponentRegistry>,
-        views: Views,
+        registry: &Arc<ComponentRegistry>,
+        views: &Views,
         upload_views: Arc<UploadViews>,
         memory_bytes: Option<u64>,
     ) -> Self {
@@ -80,8 +80,8 @@ impl Preparer {
             runner,
             is_state_replaced: false,
             own_id: raft.peers.own_id(),
-            registry,
-            views,
+            registry: registry.clone(),
+            views: views.clone(),
             status: raft.status.clone(),
             handle: raft.handles.own(),
             upload_views,

@@ -9,7 +9,6 @@ use std::fs;
 use std::io::{self, BufRead, Write};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use instar_config::{Config, Environment, OwnCertificate, TransportSecurity, logging};
 use instar_env::Runtime;
@@ -124,7 +123,7 @@ fn check_start(config: &Config) -> Result<(), Reply> {
         Acceptor::new(&security, side).map_err(refused)?;
         Connector::new(&security).map_err(refused)?;
         // etcd's open connections outlive a certificate, and the switch closes them all.
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let now = instar_archive::clock::now_ms() / 1_000;
         for file in CertificateFile::all_of(&security) {
             if file.expiry().is_some_and(|expiry| expiry <= now.cast_signed()) {
                 let path = file.path().display();

@@ -70,8 +70,8 @@ pub async fn modules_stay_behind_only_with_consent(ctx: TestContext) -> Result<V
 
     let pair = Pair::copy(&ctx, pair.old, Program::Etcd).await?;
     let mut migration = pair.follow(&[]).await?;
-    ctl.of(&pair.old.members[0]).succeeds("tenant create late --max-keys 1").await?;
-    migration.expect_log("the tenant late").await?;
+    ctl.of(&pair.old.members[0]).succeeds("module install counter --as late --grant=/l/").await?;
+    migration.expect_log("the module late").await?;
     migration.interrupt()?;
     migration.expect_line("Nothing is promoted").await?;
     pair.old.client(0).put("still", "copied").await?;

@@ -79,7 +79,7 @@ impl ClusterBackend for NodeBackend {
 
 impl MaintenanceBackend for NodeBackend {
     async fn record_backup(&self) {
-        let last_backup = self.shared.node.last_backup.clone();
+        let last_backup = self.shared.last_backup.clone();
         if let Err(error) = spawn_blocking(move || last_backup.record()).await {
             tracing::warn!(%error, "cannot record the time of the last backup");
         }

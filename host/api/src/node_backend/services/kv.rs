@@ -113,13 +113,13 @@ impl KvBackend for NodeBackend {
         let (node, timeout) = (&self.shared.node, self.shared.request_timeout);
         let size = node.status.budget.quota_bytes().unwrap_or(u64::MAX).saturating_sub(bytes);
         let has_room = || self.shared.views.latest().size().in_use_bytes() < size;
-        let Some(early) = node.early_compaction.get() else {
+        if !node.limits.compacts_early() {
             tokio::time::timeout(timeout, self.freed(size)).await.unwrap_or(Ok(()))?;
             return Ok(has_room());
-        };
+        }
         let made_room = async {
             while !has_room() {
-                if !early.make_room(bytes).await {
+                if !node.limits.make_room(bytes).await {
                     return false;
                 }
             }

@@ -100,7 +100,7 @@ impl StatusBackend for NodeBackend {
     fn backup_age(&self) -> Duration {
         let archive = self.shared.archive.as_ref().map(|progress| progress.status());
         let lag = archive.filter(|it| it.revision > 0).map(|it| Duration::from_millis(it.lag_ms));
-        self.shared.node.last_backup.age().min(lag.unwrap_or(Duration::MAX))
+        self.shared.last_backup.age().min(lag.unwrap_or(Duration::MAX))
     }
 
     fn status(&self) -> NodeStatus {
@@ -178,7 +178,7 @@ impl MetricsBackend for NodeBackend {
     }
 
     async fn module_usage(&self) -> BTreeMap<String, ModuleUsage> {
-        self.shared.node.live_bytes.refresh(&self.shared.views);
+        self.shared.live_bytes.refresh(&self.shared.views);
         module_usage::usage(&self.shared).await.unwrap_or_else(|error| {
             tracing::warn!(error = %error, "cannot read the modules' usage");
             BTreeMap::new()
