@@ -158,7 +158,7 @@ impl Invocation {
                 (Kind::Repeated, "") => return Some(Value::List(Vec::new())),
                 (Kind::Bool, "") => "false",
                 (Kind::Integer | Kind::Unsigned | Kind::Duration, "") => "0",
-                (Kind::Size | Kind::SignedSize, "") => "0",
+                (Kind::Size | Kind::SignedSize | Kind::SignedDuration, "") => "0",
                 (_, default) => default,
             };
             Value::parse(flag.kind, default).ok()

@@ -17,6 +17,8 @@ pub enum Kind {
     /// value is `Integer`.
     SignedSize,
     Duration,
+    /// For etcdctl's timeouts, of which a negative one has expired.
+    SignedDuration,
     /// Comma-separated. Repeating the flag appends to the list.
     List,
     /// A list with one element for each use of the flag, which may contain commas.
@@ -65,6 +67,8 @@ pub enum ValueError {
     Go(#[from] go::ParseError),
     #[error(transparent)]
     Size(#[from] SizeError),
+    #[error("the duration must not be negative")]
+    Negative,
 }
 
 impl Value {
@@ -79,7 +83,8 @@ impl Value {
                 Ok(number) => number,
                 Err(_) => size::parse(text)?.try_into().map_err(|_| SizeError::TooLarge)?,
             }),
-            Kind::Duration => Self::Duration(go::parse_duration(text)?),
+            Kind::Duration if text.starts_with('-') => return Err(ValueError::Negative),
+            Kind::Duration | Kind::SignedDuration => Self::Duration(go::parse_duration(text)?),
             Kind::Repeated => Self::List(vec![text.to_owned()]),
             Kind::List => Self::List(match text {
                 "" => Vec::new(),

@@ -101,7 +101,7 @@ pub(super) fn kind(kind: Kind) -> &'static str {
         Kind::Integer => " int",
         Kind::Unsigned => " uint",
         Kind::Size | Kind::SignedSize => " size",
-        Kind::Duration => " duration",
+        Kind::Duration | Kind::SignedDuration => " duration",
         Kind::List => " strings",
     }
 }

@@ -164,7 +164,7 @@ const PROMOTE: Command = Command::new(
     "skip-revisions",
     Kind::Bool,
     "",
-    "skip revisions even after a complete migration, because the old cluster has accepted writes since",
+    "skip revisions even after a complete migration, or if the cluster has no record of being a copy",
 )])
 .run(|invocation| Box::pin(migrate::promote(invocation)));
 

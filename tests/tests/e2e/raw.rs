@@ -176,7 +176,9 @@ pub async fn check_health_with_two_addresses(address: &str) -> Result<()> {
 /// Opens an HTTP/2 connection. The task that drives it ends when it closes.
 pub async fn h2_connect(address: &str) -> Result<h2::client::SendRequest<Bytes>> {
     let stream = TcpStream::connect(address).await.context("connect")?;
-    let (sender, connection) = h2::client::handshake(stream).await.context("handshake")?;
+    // By default h2 closes a connection on which a hundred small responses wait to be read.
+    let handshake = h2::client::Builder::new().data_frame_budget(usize::MAX / 2).handshake(stream);
+    let (sender, connection) = handshake.await.context("handshake")?;
     tokio::spawn(async move { drop(connection.await) });
     Ok(sender)
 }

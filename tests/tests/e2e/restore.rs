@@ -49,7 +49,7 @@ async fn write_history(client: &Client) -> Result<()> {
 
 /// As in docs/on-disk-format.md.
 fn is_record_of_migrate(lease: i64) -> bool {
-    [0x70_726f_6d6f, 0x70_726f_6d6e, 0x70_726f_6d6d].contains(&(lease >> 24))
+    (0x70_726f_6d6b..=0x70_726f_6d6f).contains(&(lease >> 24))
 }
 
 /// The state that a backup must preserve.

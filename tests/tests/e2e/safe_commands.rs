@@ -85,6 +85,8 @@ async fn mirror_asks_about_extra_keys(ctx: TestContext) -> Result<Verdict> {
     };
     mirror.fails("--dest-prefix=to/", r#"such as "to/gone""#).await?;
     mirror.fails("--no-dest-prefix --prune", "could delete keys of the source").await?;
+    mirror.fails("--dest-prefix=to/ --prefix=typo/ --prune", "would delete all 1").await?;
+    mirror.fails("--keep-extra", "its own writes").await?;
     ensure!(keys().await? == ["to/gone"]);
     for (choice, expected) in [("--keep-extra", &["to/a", "to/gone"][..]), ("--prune", &["to/a"])] {
         let mut running = mirror.spawn(&["--dest-prefix=to/", choice])?;

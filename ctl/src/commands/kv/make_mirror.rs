@@ -39,7 +39,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     exclusive(prunes && invocation.integer("rev") > 1, "--prune", "--rev")?;
     let settings = Settings::read(&mut invocation)?;
     let source = Client::connect_without_deadline(&settings).await?;
+    let sources = settings.endpoints.clone();
     let settings = destination_settings(&invocation, settings.at(&destination))?;
+    let is_own_source = settings.endpoints.iter().any(|it| sources.contains(it));
     let target = Client::connect_without_deadline(&settings).await?;
     let given = invocation.text("dest-prefix");
     let no_prefix = invocation.flag("no-dest-prefix");
@@ -49,6 +51,10 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         given if no_prefix || !given.is_empty() => given,
         _ => prefix.clone(),
     };
+    if is_own_source && replacement.starts_with(&prefix) {
+        return Err(Failure::arguments("the mirror would copy its own writes without end")
+            .with_hint("name another cluster, or a --dest-prefix outside --prefix"));
+    }
     let mirror = Mirror {
         target,
         prefix,
@@ -147,11 +153,11 @@ impl Mirror {
 
     /// Copies the existing keys, and returns the revision at which they were read.
     async fn copy_base(&self, source: &Client) -> Result<i64, Failure> {
-        let (header, _) = count(source, &self.prefix).await?;
+        let (header, keys) = count(source, &self.prefix).await?;
         let remote = Remote::patient(source);
         let read = || Pager::new(&remote, span(&self.prefix), At::Revision(header.revision));
         if self.extra_keys != ExtraKeys::Keep {
-            self.handle_extra_keys(read(), header.cluster_id).await?;
+            self.handle_extra_keys(read(), keys, header.cluster_id).await?;
         }
         let mut pager = read();
         while let page = pager.page().await?
@@ -170,7 +176,12 @@ impl Mirror {
         Ok(header.revision)
     }
 
-    async fn handle_extra_keys(&self, source: impl Source, cluster_id: u64) -> Result<(), Failure> {
+    async fn handle_extra_keys(
+        &self,
+        source: impl Source,
+        source_keys: i64,
+        cluster_id: u64,
+    ) -> Result<(), Failure> {
         let (header, keys) = count(&self.target, &self.replacement).await.map_err(|failure| {
             let failure = failure.map(|why| format!("cannot read the destination: {why}"));
             failure.with_hint("to write without reading it, pass --keep-extra")
@@ -184,6 +195,15 @@ impl Mirror {
             return Err(Failure::arguments(
                 "--prune could delete keys of the source, because both clusters have the same ID \
                  and one prefix contains the other",
+            ));
+        }
+        if self.extra_keys == ExtraKeys::Delete && source_keys == 0 {
+            let message = format!(
+                "the source has no key under {}, so --prune would delete all {keys} in the destination",
+                go::quote(from.as_bytes())
+            );
+            return Err(Failure::error(message).with_hint(
+                "check --prefix, or delete the destination's keys with `del --prefix`",
             ));
         }
         let remote = Remote::patient(&self.target);
@@ -207,7 +227,14 @@ impl Mirror {
                 self.commit(std::mem::take(&mut deletions)).await?;
             }
         }
-        self.commit(deletions).await
+        self.commit(deletions).await?;
+        if self.total.get() > 0 {
+            err_line!(
+                "Deleted the destination's keys that the source lacks: {}.",
+                self.total.get()
+            );
+        }
+        Ok(())
     }
 
     /// Copies changes with one transaction per revision, or several for a large revision.

@@ -214,6 +214,7 @@ impl ProvedCopy {
         let leases = &LeaseMirror::load(old, new, fence, renewer).await?;
         let records = fence.check().await?;
         retried(async || records.remove_inherited(new).await).await?;
+        retried(async || records.record_copy(new).await).await?;
         retried(async || records.set_ending(new, Ending::Unrecorded).await).await?;
         let replayer = &Replayer::new(new, leases, fence, &records, self.revision);
         let users = if invocation.flag("drop-auth") {

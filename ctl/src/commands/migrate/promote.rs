@@ -36,16 +36,23 @@ pub async fn promote(mut invocation: Invocation) -> Result<(), Failure> {
     if is_standby && !invocation.flag("allow-mounts") && records.is_incomplete(&new).await? {
         let message = "the old cluster has modules or tenants' limits that this cluster lacks, and \
                        that `migrate` has named; nothing is promoted";
-        return Err(Failure::error(message).with_hint(CONSENT));
+        let update = "after a removal, run `migrate --until-level` so that it sees the change";
+        return Err(Failure::error(message).with_hint(format!("{CONSENT}; {update}")));
     }
     let ending = records.ending(&new).await?;
-    // A real standby also lacks the rest record if the old cluster was lost during a replay, so only warn.
-    if is_standby && records.rest() == Rest::Unrecorded && ending == Ending::Unrecorded {
-        err_line!(
-            "warning: {destination} has no record of being a copy. If these are the old cluster's \
-             endpoints, run `promote` on the new cluster too, or `migrate` keeps writing to the \
-             new cluster"
-        );
+    // The `migrate` of 0.7.0 wrote no copy record.
+    let has_record = records.rest() != Rest::Unrecorded || ending != Ending::Unrecorded;
+    if is_standby
+        && !has_record
+        && !invocation.flag("skip-revisions")
+        && !records.is_copy(&new).await?
+    {
+        let message =
+            format!("{destination} has no record of being a copy, so nothing is promoted");
+        return Err(Failure::error(message).with_hint(
+            "give the endpoints of the new cluster, not of the old one. If this is the new \
+             cluster, pass --skip-revisions",
+        ));
     }
     let may_lag = ending == Ending::MustSkip || is_standby && ending == Ending::Unrecorded;
     let must_skip = may_lag || invocation.flag("skip-revisions");

@@ -1,6 +1,7 @@
 //! The markers that `migrate` stores in the new cluster. The *promotion record* says that the cluster is
 //! promoted. The *rest record* says that the replay is idle, and at which revision. The *ending record* says
 //! whether a promotion must skip revisions. The *incomplete record* says that modules or tenants would stay behind.
+//! The *copy record* says that `migrate` has written to the cluster, which is not promoted yet.
 //!
 //! Each record is a lease without keys, because etcd also stores those durably, and they change no key, no revision
 //! and no HashKV. A record's lease ID ends with part of its cluster's ID, so a record that a snapshot carries into
@@ -24,12 +25,13 @@ use crate::failure::{self, Cause, Failure};
 /// `migrate` writes only if it has checked within this time that the cluster is not promoted.
 pub const CHECK_VALIDITY: Duration = Duration::from_secs(2);
 
-/// "promo", "promn", "promm" and "proml" in ASCII.
+/// "promo", "promn", "promm", "proml" and "promk" in ASCII.
 const PROMOTION: i64 = 0x70_726f_6d6f;
 const REST: i64 = 0x70_726f_6d6e;
 const ENDING: i64 = 0x70_726f_6d6d;
 const INCOMPLETE: i64 = 0x70_726f_6d6c;
-const KINDS: [i64; 4] = [PROMOTION, REST, ENDING, INCOMPLETE];
+const COPY: i64 = 0x70_726f_6d6b;
+const KINDS: [i64; 5] = [PROMOTION, REST, ENDING, INCOMPLETE, COPY];
 /// How long the key that blocks late transactions exists: far longer than TCP keeps resending a request.
 const BLOCK_TTL_S: i64 = 86_400;
 /// For how long a migration counts as complete. Later, the old cluster has probably been written to again.
@@ -144,6 +146,18 @@ impl Records {
         }
     }
 
+    pub async fn is_copy(&self, client: &Client) -> Result<bool, Failure> {
+        Ok(granted_ttl(client, id(COPY, self.cluster_id)).await?.is_some())
+    }
+
+    pub async fn record_copy(&self, client: &Client) -> Result<(), Failure> {
+        match grant(client, id(COPY, self.cluster_id), TTL_S).await {
+            // `migrate` reports the alarm, and must go on renewing leases.
+            Err(failure) if failure.cause == Cause::NoSpace => Ok(()),
+            granted => granted,
+        }
+    }
+
     /// Each transaction of the replay requires that this key does not exist. etcd's API has no condition
     /// on a lease or on the store's revision.
     pub fn blocking_key(&self) -> Bytes {
@@ -167,6 +181,7 @@ impl Records {
         grant(client, id(PROMOTION, self.cluster_id), TTL_S).await?;
         self.end_rest(client).await?;
         self.set_incomplete(client, false).await?;
+        revoke(client, id(COPY, self.cluster_id)).await?;
         self.remove_inherited(client).await
     }
 

@@ -153,7 +153,11 @@ pub fn check_distinct(members: &[Member]) -> Result<(), Failure> {
         };
         if let Some(other) = members[..at].iter().find(|it| it.name == member.name || overlaps(it))
         {
-            let message = format!("{} has the name or a port of {}", member.name, other.name);
+            let message = if other.name == member.name {
+                format!("two members have the name {}", member.name)
+            } else {
+                format!("{} and {} would use the same port of one host", other.name, member.name)
+            };
             return Err(Failure::arguments(message));
         }
     }

@@ -69,7 +69,7 @@ pub fn is_replaceable(file: File) -> bool {
 }
 
 /// A file that was copied from etcd's data directory has none.
-fn has_checksum(file: &File) -> Result<bool, Failure> {
+pub fn has_checksum(file: &File) -> Result<bool, Failure> {
     Ok(file.metadata()?.len() % SECTOR_BYTES == CHECKSUM_BYTES as u64)
 }
 

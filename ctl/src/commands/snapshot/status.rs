@@ -28,6 +28,9 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
         return extra_buckets::list(file, format);
     }
     let status = examine(file.try_clone()?).map_err(|error| Failure::error(error.to_string()))?;
+    if file::has_checksum(&file)? {
+        file::verify_checksum(&file)?;
+    }
     let saved_ms = check_restore(file).map_err(|error| match error {
         BackupError::Row { .. } => Failure::error(error.to_string()).with_hint(
             "if your own state machine wrote this row, run `instarctl machine repair` on the \

@@ -5,7 +5,7 @@
 
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Uri};
-use percent_encoding::percent_decode_str;
+use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::routes::{Guard, Route};
 
@@ -37,7 +37,10 @@ pub(super) fn cleaned(uri: &Uri, route_of: impl Fn(&str) -> Route) -> Option<Hea
     if uri.path().ends_with('/') {
         segments.push("");
     }
-    respelled(uri, &segments.join("/"), route_of)?.as_str().parse().ok()
+    let route_of = |path: &str| route_of(&percent_decode_str(path).decode_utf8_lossy());
+    let target = respelled(uri, &segments.join("/"), route_of)?;
+    // A header has only ASCII.
+    utf8_percent_encode(target.as_str(), CONTROLS).to_string().parse().ok()
 }
 
 fn respelled(uri: &Uri, path: &str, route_of: impl Fn(&str) -> Route) -> Option<PathAndQuery> {
@@ -74,6 +77,9 @@ mod tests {
             ("//other.test/", None),
             ("//ui/api/backup", None),
             ("/ui/../version", None),
+            ("/a/../%68ealth", Some("/%68ealth")),
+            ("/a/../%75i/", None),
+            ("//health?ü", Some("/health?%C3%BC")),
         ] {
             let found = cleaned(&sent.parse().unwrap(), route_of);
             assert_eq!(found.as_ref().map(|it| it.to_str().unwrap()), expected, "{sent}");

@@ -129,7 +129,8 @@ async fn metrics(ours: &Side, files: &Files, server: &str) -> Result<()> {
 /// The `--dest-*` TLS flags of `make-mirror` apply to the destination.
 async fn mirror(ours: &Side, files: &Files, server: &str) -> Result<()> {
     ours.run(&["put", "mirrored", "yes"]).await?;
-    let args = "make-mirror SERVER --dest-cacert=AUTHORITY --dest-cert=CERT --dest-key=KEY";
+    let args =
+        "make-mirror SERVER --keep-extra --dest-cacert=AUTHORITY --dest-cert=CERT --dest-key=KEY";
     let args = files.expand(args, server).replace("SERVER", server);
     let mut mirror = ours.ctl().spawn(&args)?;
     let get = "get mirrored --endpoints=SERVER --cacert=AUTHORITY --cert=CERT --key=KEY";

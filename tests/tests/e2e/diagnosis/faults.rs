@@ -12,7 +12,7 @@ use tests::wait::{Wait, eventually};
 use tests::{needs_etcd, needs_instar};
 
 /// How the problems of the test's own host start, which a busy disk may cause at any time.
-const HOST_PROBLEMS: [&str; 4] = ["disk: ", "open files: ", "peer port ", "/"];
+const HOST_PROBLEMS: [&str; 5] = ["disk: ", "open files: ", "peer port ", "/", "production: "];
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs `doctor`, checks the format that scripts rely on, and returns the cluster's problems with

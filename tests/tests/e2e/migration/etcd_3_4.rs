@@ -70,7 +70,8 @@ pub async fn etcd_3_4_is_migrated_with_its_users(ctx: TestContext) -> Result<Ver
     old.client(0).add_user(ROOT.0, ROOT.1).await?;
     let on_old = Ctl::instarctl()?.of(&old.members[0]).flags(AS_ROOT);
     let enable = async || on_old.succeeds("auth enable").await.map(drop);
-    let (_, printed) = migrate(&old, &ctx.directory.join("early"), &[AS_ROOT], enable).await?;
+    let unfollowed = [AS_ROOT, "--follow-auth=false"];
+    let (_, printed) = migrate(&old, &ctx.directory.join("early"), &unfollowed, enable).await?;
     ensure!(printed.contains(SWITCH) && printed.contains(USERS_CHANGED), "{printed}");
 
     let write = async || on_old.succeeds("put later value").await.map(drop);

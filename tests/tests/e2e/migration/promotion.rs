@@ -113,6 +113,11 @@ pub async fn only_an_incomplete_standby_skips_revisions(ctx: TestContext) -> Res
         std::fs::create_dir(&directory)?;
         let pair = Pair::copy(&TestContext { directory, ..ctx.clone() }, old, program).await?;
         let (client, new) = (pair.old.client(0), pair.new.client(0));
+        let wrong = ["promote", &pair.old.members[0].address];
+        Ctl::instarctl()?.fails(&wrong, "no record of being a copy").await?;
+        let mut migration = Migration::start(&pair.migrate()?)?;
+        migration.expect_line("To switch over").await?;
+        drop(migration);
         let mut last = 0;
         for _ in 0..3 {
             last = client.put("key", "").await?.header.unwrap_or_default().revision;

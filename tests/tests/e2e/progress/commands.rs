@@ -18,12 +18,12 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const READS: &str = "get key;export key;diff none nothing;lease list;lease timetolive 1;member list;top --once;\
     history key;machine list;machine get -o machine.wasm;module list;\
     module get queue -o queue.wasm;module describe queue;module logs queue;module rows queue;\
-    upgrade status;tenant list";
+    upgrade status;tenant list;limits show";
 /// These succeed, in this order, whenever the cluster takes writes.
 const WRITES: &str = "put a 1;txn;del a;import keys.jsonl;lease grant 60;lock name true;undo --prefix b \
     --to-rev 2 --yes;module call queue push/mail {\"body\":1};module query queue length/mail {};\
     module configure queue --fuel 20000000;module disable queue;module remove queue;compaction 2;\
-    alarm list;auth status;user add root:secret;user passwd root --interactive=false;user get root;\
+    limits set --retention 1h;alarm list;auth status;user add root:secret;user passwd root --interactive=false;user get root;\
     user list;role add r;role grant-permission r read k;role get r;role list;user grant-role root r;\
     user revoke-role root r;role revoke-permission r k;role delete r;auth enable;\
     tenant create red ROOT;tenant set red --max-watchers 3 ROOT;tenant delete red --yes ROOT;\
@@ -31,6 +31,7 @@ const WRITES: &str = "put a 1;txn;del a;import keys.jsonl;lease grant 60;lock na
 /// These concern every member, or lack what they would act on. They may fail, but must end.
 const ENDING: &str = "endpoint health;endpoint status;endpoint hashkv;defrag;doctor;module install queue;\
     module put queue.wasm;module activate queue;module rollback queue;module acknowledge queue;\
+    module release /rpc/queue/;\
     machine put machine.wasm;machine deploy machine.wasm;\
     machine prepare DIGEST;machine activate DIGEST;machine rollback;machine finalise;machine repair;\
     upgrade finalise;promote;archive base;downgrade validate 3.6;downgrade enable 3.6;downgrade cancel;\
@@ -43,7 +44,8 @@ const REPEATING: &str = "watch;elect;console;migrate;make-mirror;check perf;chec
     module deploy;module bench;module top";
 const OFFLINE: &str = "hashkv;rehearse;snapshot restore;snapshot status;machine new;machine update;\
     machine test;machine build;module new;module test;module build;archive keygen;archive status;\
-    archive export;archive verify;archive check;completion;help;options;version";
+    archive export;archive verify;archive check;completion;help;options;version;init;\
+    provision client;provision member;provision renew";
 
 /// Call it while all members serve.
 pub async fn prepare(ctl: &Ctl) -> Result<()> {

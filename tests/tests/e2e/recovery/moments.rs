@@ -59,7 +59,8 @@ pub async fn times_are_found_in_the_cluster_and_in_the_archive(
         archive.ctl.json(&format!("{history} --min-deletes 2")).await?["revisions"].take();
     ensure!(deletes[0]["revision"] == again && deletes[1] == listed[0], "{deletes}");
 
-    let printed = ctl.succeeds(&format!("undo --rev {again} {from_archive} -y")).await?;
+    let printed =
+        ctl.succeeds(&format!("undo --rev {again} {from_archive} --skip-conflicts -y")).await?;
     ensure!(printed.contains("skip     /app/changed (it has changed since)"), "{printed}");
     ensure!(values(&client, "/app/", 0).await?.len() == expected.len());
     ctl.succeeds(&format!("undo --prefix /app/ --to-time={time} {from_archive} -y")).await?;
