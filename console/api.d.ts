@@ -13,10 +13,17 @@ declare namespace Api {
   type KeyRange = { key: Base64; range_end?: Base64 };
 
   type TenantAmounts = { bytes?: Int; history_bytes?: Int; keys?: Int; leases?: Int };
+  type TenantLimits = TenantAmounts & {
+    connections?: Int;
+    watchers?: Int;
+    write_bytes_per_second?: Int;
+  };
+  type Tenants = { tenants?: Tenant[]; lease_ids?: Int[]; is_enforced?: boolean };
   type Tenant = {
     name: string;
     prefix: Base64;
-    limits?: TenantAmounts;
+    limits?: TenantLimits;
+    members?: { member: string; refusals?: { limit: string; count: Int }[] }[];
     usage?: TenantAmounts;
     is_counting?: boolean;
     is_deleting?: boolean;
@@ -279,6 +286,12 @@ declare namespace Api {
     failure_policy?: string;
     disabled_by_failures?: boolean;
     settings?: ModuleSettings;
+    settings_version?: string;
+    previous?: Base64;
+    activating?: boolean;
+    activation_failure?: string;
+    rollback?: { digest: Base64; has_migrated?: boolean };
+    usage?: { contents?: { private_rows?: Int; timers?: Int; private_bytes?: Int } };
     missed_reactions?: { count: Int; first_revision: Int; last_revision: Int; reason?: string };
   };
   type ModuleRows = {
@@ -291,10 +304,19 @@ declare namespace Api {
     name?: string;
     version?: string;
     size_bytes?: Int;
+    received_bytes?: Int;
+    ready_voters?: number;
+    voters?: number;
     refusal?: string;
   };
   type Modules = { modules?: Module[]; components?: ModuleComponent[] };
-  type Activation = { grants?: Base64[]; failure_policy?: string; settings?: ModuleSettings };
+  type Activation = {
+    grants?: Base64[];
+    replaces_grants?: boolean;
+    failure_policy?: string;
+    settings?: ModuleSettings;
+  };
+  type Expectation = { name: string; expected_settings_version: string };
   type ModuleWork = {
     name: string;
     export: string;
@@ -393,15 +415,20 @@ declare namespace Api {
 
     "Machine/List": [Empty, Machines];
     "Machine/Put": [{ data: Base64 }[], { digest: Base64; machines: Machines }];
-    "Machine/Prepare": [{ digest: Base64 }, Machines];
-    "Machine/Activate": [{ digest: Base64; expected_active: Base64 }, Machines];
+    "Machine/Prepare": [{ digest: Base64; without_members: string[] }, Machines];
+    "Machine/Activate": [
+      { digest: Base64; expected_active: Base64; without_members: string[] },
+      Machines,
+    ];
     "Machine/Rollback": [{ expected_active: Base64 }, Machines];
     "Machine/Finalise": [{ expected_active: Base64 }, Machines];
 
     "Module/List": [Empty, Modules];
     "Module/Put": [{ data: Base64 }[], { digest: Base64; modules: Modules }];
-    "Module/Activate": [Activation & { name: string; digest: Base64 }, Modules];
-    "Module/Configure": [{ name: string; settings?: ModuleSettings }, Modules];
+    "Module/Activate": [Activation & Expectation & { digest: Base64 }, Modules];
+    "Module/Configure": [Expectation & { settings?: ModuleSettings }, Modules];
+    "Module/Rollback": [{ name: string; expected_previous: Base64 }, Modules];
+    "Module/Discard": [{ digest: Base64 }, Modules];
     "Module/Disable": [{ name: string }, Modules];
     "Module/Remove": [{ name: string }, Modules];
     "Module/Acknowledge": [{ name: string; revision: Int }, Modules];
@@ -410,7 +437,11 @@ declare namespace Api {
     "Module/Call": [Procedure, ProcedureResult];
     "Module/Query": [Procedure, ProcedureResult];
 
-    "Tenants/List": [Empty, { tenants?: Tenant[] }];
+    "Tenants/List": [{ name?: string; with_status?: boolean }, Tenants];
+    "Tenants/Change": [
+      { action: string; name: string; prefix?: Base64; limits?: TenantLimits },
+      { more?: boolean },
+    ];
 
     "Auth/Authenticate": [{ name: string; password: string }, { token: string }];
     "Tokens/SignOut": [Empty, Empty];

@@ -78,7 +78,10 @@ pub(crate) const METHODS: &[(&str, Access)] = &[
     ("instar.v1.Module/Configure", Write),
     ("instar.v1.Module/Disable", Write),
     ("instar.v1.Module/Remove", Write),
+    ("instar.v1.Module/Rollback", Write),
+    ("instar.v1.Module/Discard", Write),
     ("instar.v1.Module/Call", Write),
+    ("instar.v1.Tenants/Change", Write),
     ("instar.v1.Tenants/List", Read),
     // Whoever can sign in must be able to sign out.
     ("instar.v1.Tokens/SignOut", Read),

@@ -1,4 +1,4 @@
-// Drives Chromium against clusters of three members. Every flow runs twice: without authentication
+// Drives Chromium against clusters of three members. Most flows run twice: without authentication
 // on a light desktop, and as root on a dark phone. Arguments select tests by a part of their name.
 
 import { after, before, describe, test } from "node:test";
@@ -10,7 +10,11 @@ import * as edits from "./flows/edits.js";
 import * as keys from "./flows/keys.js";
 import * as leases from "./flows/leases.js";
 import * as load from "./flows/load.js";
+import * as modules from "./flows/module-changes.js";
+import * as unnoticed from "./flows/unnoticed.js";
 import * as guards from "./guards.js";
+import * as permissions from "./permissions.js";
+import * as states from "./states.js";
 import { Tab, launch } from "./support/browser.js";
 import { Cluster } from "./support/cluster.js";
 
@@ -42,18 +46,28 @@ const MODES = /** @type {const} */ ([
   {
     name: "open",
     screen: { colorScheme: "light", viewport: { width: 1280, height: 800 } },
-    guards: [guards.anotherSiteCanNeitherReadNorWrite, guards.authenticationIsEnabledAndDisabled],
+    flows: [...Object.values(unnoticed), ...Object.values(modules)],
+    guards: [
+      ...Object.values(states),
+      guards.anotherSiteCanNeitherReadNorWrite,
+      guards.authenticationIsEnabledAndDisabled,
+    ],
   },
   {
     name: "authenticated",
     screen: { colorScheme: "dark", viewport: { width: 375, height: 740 } },
-    guards: [guards.userSeesOnlyWhatTheirRolesAllow, guards.certificateSignsInToAReadOnlyConsole],
+    flows: [],
+    guards: [
+      ...Object.values(permissions),
+      guards.userSeesOnlyWhatTheirRolesAllow,
+      guards.certificateSignsInToAReadOnlyConsole,
+    ],
   },
 ]);
 
 const words = process.argv.slice(2);
 const names = MODES.flatMap((mode) =>
-  [...FLOWS, ...mode.guards].map(({ name }) => `${mode.name}:${name}`),
+  [...FLOWS, ...mode.flows, ...mode.guards].map(({ name }) => `${mode.name}:${name}`),
 );
 const unmatched = words.find((word) => !names.some((name) => name.includes(word)));
 if (unmatched) throw new Error(`${unmatched} selects no test`);
@@ -63,7 +77,10 @@ after(() => browser.close());
 for (const mode of MODES) {
   const isSelected = (/** @type {{ name: string }} */ { name }) =>
     words.length === 0 || words.some((word) => `${mode.name}:${name}`.includes(word));
-  const [flows, checks] = [FLOWS.filter(isSelected), mode.guards.filter(isSelected)];
+  const [flows, checks] = [
+    [...FLOWS, ...mode.flows].filter(isSelected),
+    mode.guards.filter(isSelected),
+  ];
   if (flows.length + checks.length === 0) continue;
   void describe(mode.name, () => {
     const cluster = new Cluster();

@@ -6,9 +6,9 @@
 
 import { credentials } from "./api/client.js";
 import { isOutage, messageOf } from "./api/error.js";
-import { sentence } from "./lib/format.js";
+import { sentence } from "./lib/messages.js";
 import { current, go } from "./lib/route.js";
-import { sleep } from "./lib/time.js";
+import { poll, sleep } from "./lib/time.js";
 import { accessPage } from "./pages/access/access.js";
 import { clusterPage } from "./pages/cluster/cluster.js";
 import { createPage, editPage } from "./pages/keys/edit.js";
@@ -25,8 +25,8 @@ import { modulePage } from "./pages/modules/module.js";
 import { modulesPage } from "./pages/modules/modules.js";
 import { Shell } from "./pages/shell.js";
 import { signIn } from "./pages/sign-in.js";
-import { followCluster, hasQuorum, onCluster } from "./state/cluster.js";
-import { identify, loadSession, session } from "./state/session.js";
+import { cluster, followCluster, hasQuorum, onCluster } from "./state/cluster.js";
+import { identify, loadSession, session, standing } from "./state/session.js";
 import { followTraffic } from "./state/traffic.js";
 import { failure, toast } from "./ui/feedback.js";
 import { heading, link, loading, state } from "./ui/parts.js";
@@ -34,6 +34,7 @@ import { heading, link, loading, state } from "./ui/parts.js";
 /** @import { Visit } from "./lib/route.js" @import { Child } from "./ui/dom.js" */
 
 const RETRY_MS = 2000;
+const IDENTIFY_MS = 3000;
 
 /** @type {Record<string, (visit: Visit) => Child>} */
 const PAGES = {
@@ -62,10 +63,12 @@ function notFound() {
 
 const shell = new Shell();
 let leaving = new AbortController();
+let shownFor = "";
 
 function showPage() {
   leaving.abort();
   leaving = new AbortController();
+  shownFor = standing();
   const visit = { ...current(), signal: leaving.signal };
   shell.show(visit.path, (Object.hasOwn(PAGES, visit.path) ? PAGES[visit.path] : notFound)(visit));
 }
@@ -73,9 +76,9 @@ function showPage() {
 /** Without a quorum, the user's roles are unknown and the pages offer everything. */
 async function identifyIfPossible() {
   try {
-    if (hasQuorum()) await identify();
+    if (!cluster.error && hasQuorum()) await identify();
   } catch (error) {
-    if (isOutage(error)) return;
+    if (isOutage(error) || session.isIdentified) return;
     session.isIdentified = true;
     toast(`Your roles could not be read. ${sentence(messageOf(error))}`, "bad");
   }
@@ -98,8 +101,10 @@ followTraffic();
 onCluster(() => shell.update());
 addEventListener("hashchange", showPage);
 showPage();
-while (!session.isIdentified) {
-  await sleep(RETRY_MS);
+await sleep(IDENTIFY_MS);
+void poll(async () => {
   await identifyIfPossible();
-  if (!session.isRoot) go();
-}
+  // Loading the page again would close a dialog, with what the user has typed.
+  if (standing() !== shownFor && !document.querySelector("dialog")) go();
+  return IDENTIFY_MS;
+});

@@ -44,7 +44,11 @@ fn browser() -> Option<PathBuf> {
 /// Writes the state machines that the tests upload.
 fn write_machines(directory: &Path) -> Result<(), String> {
     setup::run(Command::new(setup::test_directory().join("machines")).arg(directory))?;
-    for (mode, file) in [("answer", "kv-differing.wasm"), ("query", "kv-failing.wasm")] {
+    for (mode, file) in [
+        ("answer", "kv-differing.wasm"),
+        ("query", "kv-failing.wasm"),
+        ("late-migrate", "kv-failing-migration.wasm"),
+    ] {
         let mut write = Command::new(setup::test_directory().join("examples/hostile_kv"));
         setup::run(write.arg(mode).arg(directory.join(file)))?;
     }

@@ -50,13 +50,46 @@ export async function usersAndRolesAreManaged(tab, cluster) {
 }
 
 /** @type {Flow} */
-export async function tenantsAreListed(tab, cluster) {
+export async function tenantsAreManaged(tab, cluster) {
   if (!cluster.hasAuth) return;
-  cluster.instarctl("tenant", "create", "red", "--max-keys=2");
-  await cluster.put("/red/one", "1");
+  const [tenants, roles] = [tab.card("Tenants"), tab.card("Roles")];
   await tab.visit("access");
-  await tab.sees("/red/", tab.card("Tenants"));
-  await tab.sees("1 of 2", tab.card("Tenants"));
+  for (const name of ["red", "blue"]) {
+    await tab.press("Add tenant");
+    await tab.dialog.getByLabel("Name").fill(`${name} `);
+    await tab.dialog.getByLabel("Keys").fill("2");
+    await tab.confirm("Add");
+    await tab.sees(`/${name}/`, tenants);
+  }
+  assert.equal(await roles.getByRole("button", { name: "Delete: role red" }).count(), 0);
+  await cluster.put("/red/one", "1", await cluster.lease(3600));
+  await tab.press("Limits: red");
+  await tab.dialog.getByLabel("Keys").fill("1");
+  await tab.confirm("Save");
+  await tab.sees("Full", tenants);
   await tab.checkAccessible();
-  cluster.instarctl("tenant", "delete", "red", "--yes");
+  const limit = tenants.getByText("Size").first().locator("..");
+  assert.equal(await limit.evaluate((line) => line.clientHeight < 30), true);
+
+  await cluster.post("auth/user/add", { name: "rita", password: "secret" });
+  await cluster.post("auth/user/grant", { user: "rita", role: "red" });
+  await tab.page.reload();
+  await tab.press("Roles: rita");
+  await tab.dialog.getByLabel("red").uncheck();
+  await tab.dialog.getByLabel("blue").check();
+  await tab.confirm("Save");
+  const user = /** @type {{ roles: string[] }} */ (
+    await cluster.post("auth/user/get", { name: "rita" })
+  );
+  assert.deepEqual(user.roles, ["blue"]);
+
+  for (const name of ["red", "blue"]) {
+    await tab.press(`Delete: tenant ${name}`);
+    await tab.dialog.getByLabel("name to confirm").fill(name);
+    if (name === "blue") await tab.dialog.getByLabel("Keep its keys").check();
+    await tab.confirm("Delete");
+  }
+  await tab.sees("No tenants");
+  await tab.sees("/blue/", roles);
+  assert.equal(await cluster.count("/red/"), 0);
 }

@@ -21,6 +21,7 @@ export async function upload(tab, file) {
 
 /** @param {Tab} tab @param {string} name @param {Record<string, string>} fields */
 export async function install(tab, name, fields) {
+  await tab.visit("none");
   await tab.visit("modules");
   await tab.press(`Install ${name}`);
   for (const [label, value] of Object.entries(fields))

@@ -138,7 +138,10 @@ export async function deletesAndChangesAreUndone(tab, cluster) {
   await tab.confirm("Restore");
   await tab.sees("Wrote 70 keys; 1 kept with another value; 1 skipped");
   await tab.press("Dismiss", tab.page.locator(".toast.offer"));
-  assert.deepEqual([await cluster.count("/undo/"), await cluster.value("/undo/0001")], [71, "newer"]);
+  assert.deepEqual(
+    [await cluster.count("/undo/"), await cluster.value("/undo/0001")],
+    [71, "newer"],
+  );
 
   await tab.visit("keys/key", { key: "/undo/leased" });
   await tab.press("Delete");
@@ -265,7 +268,8 @@ export async function revertRestoresTheLeaseOrWarns(tab, cluster) {
 
 /** @type {Flow} */
 export async function prefixThatAnotherClientEmptiedOffersHistoryAndUndo(tab, cluster) {
-  const empty = () => cluster.post("kv/deleterange", { key: btoa("/emptied/"), range_end: btoa("/emptied0") });
+  const empty = () =>
+    cluster.post("kv/deleterange", { key: btoa("/emptied/"), range_end: btoa("/emptied0") });
   await cluster.putAll(numbered("/emptied/", 2, "stale"));
   for (let at = 0; at < 12; at++) await cluster.put("/elsewhere", "before");
   await empty();
@@ -276,7 +280,7 @@ export async function prefixThatAnotherClientEmptiedOffersHistoryAndUndo(tab, cl
   await tab.sees(/Revision .* deleted 3 keys/);
   await tab.checkAccessible();
   await tab.follow("History of /emptied/0001");
-  await tab.row("Delete").waitFor();
+  await tab.row("Delete").first().waitFor();
   await tab.visit("keys", { prefix: "/emptied/" });
   await tab.press("Undo the delete");
   await tab.confirm("Restore");

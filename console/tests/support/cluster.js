@@ -79,21 +79,34 @@ export class Member {
   async healthy() {
     await eventually(async () => (await fetch(`${this.url}/health`)).ok);
   }
+
+  async listening() {
+    await eventually(async () => (await fetch(`${this.url}/ui/`)).ok);
+  }
 }
 
 export class Cluster {
   /** The root user's, once authentication is on. */
   #token = "";
 
-  constructor(parent = DATA_PARENT) {
+  constructor(parent = DATA_PARENT, size = 3) {
     this.directory = fs.mkdtempSync(path.join(parent, "instar-console-"));
     const network = `127.${randomInt(1, 255)}.${randomInt(256)}`;
-    this.members = [1, 2, 3].map(
-      (at) => new Member(`infra${at}`, `${network}.${at}`, this.directory),
-    );
+    this.members = [1, 2, 3]
+      .slice(0, size)
+      .map((at) => new Member(`infra${at}`, `${network}.${at}`, this.directory));
     const initial = this.members.map(({ name, peerUrl }) => `${name}=${peerUrl}`).join(",");
     for (const member of this.members)
       member.flags.push(`--initial-cluster=${initial}`, "--auth-token-ttl=3600", "--bcrypt-cost=4");
+  }
+
+  /**
+   * Runs a test on a member of its own, which the test starts.
+   * @param {(cluster: Cluster, member: Member) => Promise<void>} test
+   */
+  static async single(test) {
+    const cluster = new Cluster(DATA_PARENT, 1);
+    await test(cluster, cluster.members[0]).finally(() => cluster.stop());
   }
 
   get hasAuth() {

@@ -9,6 +9,7 @@ import { ApiError, Code, needsSignIn } from "./error.js";
 /** Both etcd and Instar have a service named Cluster. */
 const ETCD_METHODS = /^(Auth|KV|Lease|Maintenance|Watch)\/|^Cluster\/Member/;
 const TIMEOUT_MS = 15_000;
+const OPEN_STREAMS = 3;
 const UPLOAD_CHUNK_BYTES = 256 * 1024;
 /** For calls that wait for every member to compile a component. */
 export const LONG = { timeoutMs: 600_000 };
@@ -116,6 +117,29 @@ export async function call(name, request, options) {
 }
 
 /**
+ * Like `stream`, for a call that never ends by itself. Without TLS a browser has six connections to
+ * a host for all its tabs. So the stream fails as in an outage once the tabs have opened a few newer
+ * ones, and its caller resumes it: many streams take turns, and other calls find a connection.
+ * @template {keyof Api.Streams} Name
+ * @param {Name} name @param {Api.Streams[Name][0]} request @param {AbortSignal} signal
+ * @returns {AsyncGenerator<Api.Streams[Name][1]>}
+ */
+export async function* follow(name, request, signal) {
+  const [openings, displaced] = [new BroadcastChannel("streams"), new AbortController()];
+  const reason = new ApiError(Code.Unavailable, "Other tabs of the console use the connections.");
+  let newer = 0;
+  openings.onmessage = () => ++newer === OPEN_STREAMS && displaced.abort(reason);
+  if (location.protocol === "http:") openings.postMessage(name);
+  try {
+    yield* stream(name, request, AbortSignal.any([signal, displaced.signal]));
+  } catch (error) {
+    throw displaced.signal.aborted ? reason : error;
+  } finally {
+    openings.close();
+  }
+}
+
+/**
  * Yields the messages of a call. Leaving the loop or aborting the signal cancels it.
  * @template {keyof Api.Streams} Name
  * @param {Name} name @param {Api.Streams[Name][0]} request @param {AbortSignal} signal
@@ -150,9 +174,9 @@ export async function* stream(name, request, signal) {
  * Gets a file that the member serves under the console's address.
  * @param {string} path
  */
-export async function download(path) {
+export async function download(path, timeoutMs = TIMEOUT_MS) {
   try {
-    const response = await fetch(path, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    const response = await fetch(path, { signal: AbortSignal.timeout(timeoutMs) });
     if (!response.ok) throw await rejection(response);
     return await response.blob();
   } catch (error) {

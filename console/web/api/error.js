@@ -5,6 +5,7 @@ export const Code = {
   Unknown: 2,
   DeadlineExceeded: 4,
   PermissionDenied: 7,
+  Aborted: 10,
   OutOfRange: 11,
   Unimplemented: 12,
   Unavailable: 14,

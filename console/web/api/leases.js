@@ -6,13 +6,45 @@ import { Code, hasCode } from "./error.js";
 /** Calls in flight. A browser has six connections to a host, and the other polls need some. */
 const PARALLEL_CALLS = 3;
 
+/** The pages of the tree that are searched for the leases of a user who may not list them. */
+const SEARCHED_PAGES = 30;
+
+/**
+ * The leases of the keys that the user may read.
+ * @param {AbortSignal} signal @returns {Promise<Listed>}
+ */
+async function ofReadableKeys(signal) {
+  const [ids, pending] = [new Set(/** @type {Api.Int[]} */ ([])), [{ prefix: "", start: "" }]];
+  for (let read = 0; read < SEARCHED_PAGES && pending.length > 0; read++) {
+    const [page] = pending.splice(0, 1);
+    const request = { ...page, serializable: false };
+    const { entries = [], next } = await call("Browse/Level", request, { signal });
+    for (const { key, is_prefix, lease } of entries) {
+      if (is_prefix) pending.push({ prefix: key, start: "" });
+      else if (lease) ids.add(lease);
+    }
+    if (next) pending.push({ ...page, start: next });
+  }
+  return { ids: [...ids], extent: pending.length > 0 ? "some keys" : "own keys" };
+}
+
+/** @typedef {{ ids: Api.Int[], extent: "all" | "own keys" | "some keys" }} Listed */
+
 /**
  * In ascending order, which unlike the server's is the same in every poll.
- * @param {AbortSignal} signal
+ * @param {AbortSignal} signal @returns {Promise<Listed>}
  */
 export async function leaseIds(signal) {
-  const { leases = [] } = await call("Lease/LeaseLeases", {}, { signal });
-  return [...BigInt64Array.from(leases, ({ ID }) => BigInt(ID)).sort()].map(String);
+  /** @type {Listed} */
+  let listed;
+  try {
+    const { leases = [] } = await call("Lease/LeaseLeases", {}, { signal });
+    listed = { ids: leases.map(({ ID }) => ID), extent: "all" };
+  } catch (error) {
+    if (!hasCode(error, Code.PermissionDenied)) throw error;
+    listed = await ofReadableKeys(signal);
+  }
+  return { ...listed, ids: [...BigInt64Array.from(listed.ids, BigInt).sort()].map(String) };
 }
 
 /**

@@ -61,7 +61,7 @@ const digits = (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0");
  * One line of text for any bytes, with `\xNN` for those that are unprintable.
  * @param {Bytes} bytes
  */
-export function label(bytes) {
+export function partLabel(bytes) {
   const unambiguous = bytes.replace(/\\(?=x[0-9a-f]{2})/gi, "\\x5c");
   if (/^[ -~]*$/.test(unambiguous)) return unambiguous;
   return unambiguous.replace(SEQUENCE, (sequence) => {
@@ -70,6 +70,15 @@ export function label(bytes) {
     return [...sequence].map((byte) => `\\x${digits(byte)}`).join("");
   });
 }
+
+/**
+ * The label of a whole key or name, in which a space at either end must show too.
+ * @param {Bytes} bytes
+ */
+export const label = (bytes) => partLabel(bytes).replace(/^ | $/g, "\\x20");
+
+/** The label of a user's, a role's or another name. @param {string} name */
+export const nameLabel = (name) => label(fromText(name));
 
 /** @param {string} typed @returns {Bytes} */
 export function fromLabel(typed) {

@@ -66,12 +66,3 @@ export const clock = (date) => date.toLocaleTimeString("en-GB");
 /** @param {Date} date */
 export const moment = (date) =>
   date.toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
-
-/**
- * Starts a message from the server with a capital letter.
- * @param {string} message
- */
-export function sentence(message) {
-  const bare = message.replace(/^(etcdserver|instar): (mvcc: )?/, "");
-  return bare.replace(/^[a-z](?=[a-z]* )/, (first) => first.toUpperCase());
-}

@@ -9,11 +9,13 @@ import { fromLabel, label } from "./bytes.js";
  */
 
 /**
- * Empty values are left out.
- * @param {string} path @param {Record<string, string>} [values]
+ * Values that are not set are left out. An empty one is kept, because it can be a filter.
+ * @param {string} path @param {Record<string, string | undefined>} [values]
  */
 export function href(path, values = {}) {
-  const given = Object.entries(values).filter(([, value]) => value !== "");
+  const given = Object.entries(values).flatMap(([name, value]) =>
+    value === undefined ? [] : [[name, value]],
+  );
   const query = new URLSearchParams(given).toString().replaceAll("%2F", "/");
   return `#/${path}${query && "?"}${query}`;
 }
@@ -22,7 +24,8 @@ export function href(path, values = {}) {
 export const keyHref = (key, more) => href("keys/key", { key: label(key), ...more });
 
 /** @param {Bytes} prefix @param {string} [path] */
-export const prefixHref = (prefix, path = "keys") => href(path, { prefix: label(prefix) });
+export const prefixHref = (prefix, path = "keys") =>
+  href(path, { prefix: label(prefix) || undefined });
 
 /** @param {Visit} visit @param {string} name @returns {Bytes} */
 export const bytesIn = (visit, name) => fromLabel(visit.query.get(name) ?? "");

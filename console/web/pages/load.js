@@ -61,7 +61,7 @@ const MEASURES = [
   ["Leases", "LEASES", "wide", (it) => count(it.leases)],
 ];
 
-/** @param {Visit} visit @param {Record<string, string>} changes */
+/** @param {Visit} visit @param {Record<string, string | undefined>} changes */
 const changed = (visit, changes) =>
   href("load", { ...Object.fromEntries(visit.query), ...changes });
 
@@ -77,7 +77,8 @@ function nameOf(visit, by, { client, user_agent = "", method, key }) {
   const name = label(decode(key));
   if (by === "key") return link(keyHref(decode(key)), code(name));
   if (by === "prefix") {
-    return link(changed(visit, { by: "key", prefix: name }), name ? code(name) : "No prefix");
+    // No filter selects the keys without a prefix.
+    return name ? link(changed(visit, { by: "key", prefix: name }), code(name)) : "No prefix";
   }
   if (by === "method" || !client) return method ?? muted("Others");
   return link(changed(visit, { by: "prefix", client, agent: user_agent }), h("strong", "", client));
@@ -223,9 +224,9 @@ export function loadPage(visit) {
   if (!session.isRoot) return [top, rootOnly()];
   const filters = Object.entries(FILTERS).flatMap(([name, title]) => {
     const value = visit.query.get(name);
-    const text = `${title}: ${label(fromText(value ?? ""))}`;
-    const remove = () => go(changed(visit, { [name]: "" }));
-    const applies = value && (!isSize || name === "prefix");
+    const text = `${title}: ${label(fromText(value ?? "")) || "none"}`;
+    const remove = () => go(changed(visit, { [name]: undefined }));
+    const applies = value !== null && (!isSize || name === "prefix");
     return applies
       ? [button([text, icon("cross")], remove, "small", `Remove the filter ${text}`)]
       : [];

@@ -2,13 +2,21 @@
 
 import { call, credentials } from "../api/client.js";
 import { isOutage, messageOf } from "../api/error.js";
-import { sentence } from "../lib/format.js";
-import { cluster, hasQuorum, members, quorum, self } from "../state/cluster.js";
+import { sentence } from "../lib/messages.js";
+import {
+  cluster,
+  hasQuorum,
+  memberName,
+  members,
+  quorum,
+  self,
+  unreachable,
+} from "../state/cluster.js";
 import { session } from "../state/session.js";
 import { autofocus, fill, h, patch } from "../ui/dom.js";
 import { button, toasts } from "../ui/feedback.js";
 import { icon } from "../ui/icons.js";
-import { badge, link, muted, notice } from "../ui/parts.js";
+import { badge, link, muted, notice, prose } from "../ui/parts.js";
 import { signIn } from "./sign-in.js";
 
 /** @import { Child } from "../ui/dom.js" @import { Icon } from "../ui/icons.js" */
@@ -28,7 +36,7 @@ const THEMES = ["system", "light", "dark"];
 
 /** Links to this page on the other members. A member's URL could be any text, even a script. */
 function otherConsoles() {
-  const others = members().filter((other) => other !== self());
+  const others = members().filter((other) => other !== self() && other.reachable);
   return others.flatMap(({ member }) => {
     const url = member.clientURLs?.find((it) => /^https?:\/\//.test(it));
     return url ? [[" ", link(`${url.replace(/\/$/, "")}/ui/${location.hash}`, member.name)]] : [];
@@ -37,6 +45,18 @@ function otherConsoles() {
 
 function outage() {
   const name = self()?.member.name ?? "The member";
+  if (cluster.isRemoved) {
+    const others = h("span", "others", "Continue on another member:", otherConsoles());
+    return notice("warn", `${name} was removed from the cluster`, others);
+  }
+  if (cluster.waitsFor) {
+    return notice(
+      "bad",
+      "No quorum",
+      `${name} serves nothing yet. It is `,
+      prose(cluster.waitsFor),
+    );
+  }
   if (cluster.error && !isOutage(cluster.error)) {
     return notice("bad", "The cluster's status is unknown", sentence(messageOf(cluster.error)));
   }
@@ -52,7 +72,8 @@ function outage() {
   const effect = "Writes fail, and keys are read from this member's copy, which may be stale.";
   if (reachable >= needed) return notice("warn", "The cluster is electing a leader", effect);
   const cause = `${name} reaches ${reachable} of ${voters} voters, and a quorum needs ${needed}. `;
-  return notice("bad", "No quorum", cause, effect);
+  const missing = unreachable().map(({ member }) => memberName(member.ID));
+  return notice("bad", "No quorum", cause, `Start ${missing.join(" or ")}. `, effect);
 }
 
 function unknownUser() {
@@ -134,7 +155,7 @@ export class Shell {
   }
 
   update() {
-    const isHealthy = !cluster.error && hasQuorum();
+    const isHealthy = !cluster.error && !cluster.isRemoved && hasQuorum();
     const readOnly = session.isReadOnly && badge("warn", "Read-only");
     const member = h(
       "div",

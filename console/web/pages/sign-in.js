@@ -2,7 +2,7 @@
 
 import { call, credentials } from "../api/client.js";
 import { isOutage, messageOf } from "../api/error.js";
-import { sentence } from "../lib/format.js";
+import { sentence } from "../lib/messages.js";
 import { session } from "../state/session.js";
 import { h } from "../ui/dom.js";
 import { button } from "../ui/feedback.js";

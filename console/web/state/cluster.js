@@ -1,12 +1,13 @@
 // Polls the members' status for all pages, and records what changes between two polls.
 
-import { call } from "../api/client.js";
+import { call, download } from "../api/client.js";
 import { isOutage, messageOf } from "../api/error.js";
 import { hexId } from "../lib/format.js";
 import { poll } from "../lib/time.js";
 
 const POLL_MS = 1000;
 const TIMEOUT_MS = 5000;
+const NO_QUORUM = /^\[-\].*?: no quorum: (.*)$/m;
 const KEPT_EVENTS = 30;
 
 /** @typedef {{ time: Date, tone: "good" | "bad" | "neutral", text: string }} ClusterEvent */
@@ -16,6 +17,10 @@ export const cluster = {
   status: /** @type {Api.ClusterStatus | undefined} */ (undefined),
   /** Why the last poll failed. */
   error: /** @type {unknown} */ (undefined),
+  /** Whom the member waits for, if it has started without a quorum and serves no call yet. */
+  waitsFor: "",
+  /** Whether this page has removed the member that serves it. */
+  isRemoved: false,
   /** Newest first. */
   events: /** @type {ClusterEvent[]} */ ([]),
   changes: new EventTarget(),
@@ -40,12 +45,24 @@ export function quorum() {
   return { voters: voters.length, reachable, needed: Math.floor(voters.length / 2) + 1 };
 }
 
+/** The voters that this member cannot reach. */
+export const unreachable = () =>
+  members().filter(({ member, reachable }) => !member.isLearner && !reachable);
+
 export const hasQuorum = () => leader() !== undefined && quorum().reachable >= quorum().needed;
 
 /** @param {Api.Int} id */
 export function memberName(id) {
   return members().find(({ member }) => member.ID === id)?.member.name || hexId(id);
 }
+
+/** @param {string} message One that may name members by their IDs. */
+export const withMemberNames = (message) =>
+  members().reduce(
+    (text, { member }) =>
+      text.replaceAll(`member ${hexId(member.ID)}`, () => `member ${memberName(member.ID)}`),
+    message,
+  );
 
 /**
  * Runs `show` now and after every poll.
@@ -84,16 +101,27 @@ function recordChanges(before) {
 /** @param {Api.Int} id */
 const hasId = (id) => (/** @type {Api.MemberStatus} */ other) => other.member.ID === id;
 
+/** The readiness check responds even while calls wait. */
+async function missingMembers() {
+  try {
+    await download("../readyz/linearizable_read", TIMEOUT_MS);
+    return "";
+  } catch (error) {
+    return NO_QUORUM.exec(messageOf(error))?.[1] ?? "";
+  }
+}
+
 async function refresh() {
   const before = cluster.status;
   try {
     cluster.status = await call("Cluster/Status", {}, { timeoutMs: TIMEOUT_MS });
     if (cluster.error && before) record("good", "The console is connected again");
-    cluster.error = undefined;
+    [cluster.error, cluster.waitsFor] = [undefined, ""];
     recordChanges(before);
   } catch (error) {
     const text = isOutage(error) ? "The console lost its connection" : messageOf(error);
     if (!cluster.error) record("bad", text);
+    cluster.waitsFor = isOutage(error) ? await missingMembers() : "";
     cluster.error = error;
   }
   cluster.changes.dispatchEvent(new Event("change"));

@@ -9,7 +9,7 @@ export const session = {
   /** The binary that served the pages. */
   version: "",
   commit: "",
-  /** Whether the next four are known. Reading them needs a quorum. */
+  /** Whether the following are known. Reading them needs a quorum. */
   isIdentified: false,
   /** Not set if reading it has failed. */
   isAuthEnabled: /** @type {boolean | undefined} */ (undefined),
@@ -17,6 +17,7 @@ export const session = {
   /** Whether `user` is only the name in a certificate, and no user has that name. */
   isUnknownUser: false,
   isRoot: true,
+  roles: /** @type {string[]} */ ([]),
 };
 
 export const mayWrite = () => !session.isReadOnly;
@@ -40,13 +41,16 @@ export async function unlessDenied(response) {
   }
 }
 
+/** What decides which pages and buttons the user gets. */
+export const standing = () => JSON.stringify([session.isAuthEnabled, session.roles]);
+
 export async function identify() {
   try {
     await readRoles();
   } catch (error) {
     if (!messageOf(error).includes("user name not found")) throw error;
     const user = credentials.user() || session.certificateName;
-    const unknown = { isAuthEnabled: true, user, isUnknownUser: true, isRoot: false };
+    const unknown = { isAuthEnabled: true, user, isUnknownUser: true, isRoot: false, roles: [] };
     Object.assign(session, { isIdentified: true, ...unknown });
   }
 }
@@ -56,6 +60,8 @@ async function readRoles() {
   const isAuthEnabled = status === undefined || status.enabled === true;
   const user = isAuthEnabled ? credentials.user() || session.certificateName : "";
   const known = user === "" ? undefined : await unlessDenied(call("Auth/UserGet", { name: user }));
-  const isRoot = !isAuthEnabled || (known?.roles ?? []).includes("root");
-  Object.assign(session, { isIdentified: true, isAuthEnabled, user, isRoot });
+  const roles = known?.roles ?? [];
+  const isRoot = !isAuthEnabled || roles.includes("root");
+  const identity = { isAuthEnabled, user, isUnknownUser: false, isRoot, roles };
+  Object.assign(session, { isIdentified: true, ...identity });
 }

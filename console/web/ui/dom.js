@@ -84,7 +84,9 @@ function merge(old, node) {
   }
   if (old.getAttribute("data-key") !== node.getAttribute("data-key")) return false;
   for (const name of old.getAttributeNames()) {
-    if (!node.hasAttribute(name)) old.removeAttribute(name);
+    // A button stays busy until its action ends.
+    const isBusy = old.ariaBusy && ["aria-busy", "aria-disabled"].includes(name);
+    if (!node.hasAttribute(name) && !isBusy) old.removeAttribute(name);
   }
   for (const { name, value } of node.attributes) {
     if (old.getAttribute(name) !== value) old.setAttribute(name, value);

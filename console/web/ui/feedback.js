@@ -1,11 +1,12 @@
 // Shows the progress and the result of what the user started. Every error ends up here.
 
 import { Code, hasCode, isOutage, messageOf } from "../api/error.js";
-import { sentence } from "../lib/format.js";
+import { sentence } from "../lib/messages.js";
 import { poll, sleep } from "../lib/time.js";
+import { withMemberNames } from "../state/cluster.js";
 import { autofocus, fill, h, patch } from "./dom.js";
 import { icon } from "./icons.js";
-import { loading, notice, state } from "./parts.js";
+import { loading, notice, prose, state } from "./parts.js";
 
 /** @import { Child } from "./dom.js" */
 
@@ -15,6 +16,10 @@ const KEPT_TOASTS = 3;
 const RETRY_MS = 2000;
 
 export const toasts = h("div", { class: "toasts", role: "status" });
+// The page grows by their height, so that the user can scroll out a button that they cover.
+new ResizeObserver(() => {
+  document.documentElement.style.setProperty("--toasts", `${toasts.offsetHeight}px`);
+}).observe(toasts);
 
 /**
  * An error stays until it is dismissed, a success with a button for a minute, and any other success
@@ -32,16 +37,22 @@ export function toast(text, tone = "good", action = undefined) {
     "div",
     `toast ${tone}${action ? " offer" : ""}`,
     icon(tone === "good" ? "check" : "warning"),
-    h("p", "", text),
+    h("p", "", prose(text)),
     action,
     close,
   );
   toasts.querySelector(".good:not(.offer)")?.remove();
+  for (const other of toasts.querySelectorAll(".bad")) {
+    if (other.textContent === shown.textContent) other.remove();
+  }
   toasts.append(shown);
   const others = toasts.querySelectorAll(".toast:not(.offer)");
   if (others.length > KEPT_TOASTS) others[0].remove();
   if (tone === "good") setTimeout(remove, action ? ACTION_TOAST_MS : TOAST_MS);
 }
+
+/** @param {unknown} error */
+const worded = (error) => sentence(withMemberNames(messageOf(error)));
 
 /**
  * Whether the user cancelled, or left the page.
@@ -54,7 +65,7 @@ export const isAbort = (error) => error instanceof DOMException && error.name ==
  * @param {unknown} error
  */
 export function report(error) {
-  if (!isAbort(error)) toast(sentence(messageOf(error)), "bad");
+  if (!isAbort(error)) toast(worded(error), "bad");
 }
 
 /**
@@ -63,7 +74,7 @@ export function report(error) {
  */
 export function problem(error) {
   const advice = isOutage(error) && "A change may still have been applied: check before you retry.";
-  return h("div", { role: "alert" }, notice("bad", sentence(messageOf(error)), advice));
+  return h("div", { role: "alert" }, notice("bad", prose(worded(error)), advice));
 }
 
 /**
@@ -74,10 +85,23 @@ export function failure(error) {
   if (hasCode(error, Code.PermissionDenied)) {
     return state("lock", "Permission denied", "Your roles do not allow you to read this.");
   }
-  const text = sentence(messageOf(error));
+  const text = prose(worded(error));
   if (!isOutage(error)) return state("warning", "The request failed", text);
   return state("warning", "Not available at the moment", text, "The console keeps retrying.");
 }
+
+// A request can end between the two clicks of a double click, and the second can even land on the
+// button of the next step.
+addEventListener(
+  "click",
+  (event) => {
+    const pressed = event.target instanceof Element && event.target.closest("button:not(.plain)");
+    if (event.detail < 2 || !pressed) return;
+    event.preventDefault();
+    event.stopPropagation();
+  },
+  { capture: true },
+);
 
 /**
  * A button. It is busy while its action runs, and an error becomes a toast.

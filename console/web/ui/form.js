@@ -1,7 +1,7 @@
 // Fields, forms and dialogs. A form that fails shows the error and keeps what the user typed.
 
 import { fill, h } from "./dom.js";
-import { isAbort, problem, report } from "./feedback.js";
+import { isAbort, problem, report, toast } from "./feedback.js";
 
 /** @import { Attributes, Child } from "./dom.js" */
 
@@ -70,31 +70,66 @@ export function form(fields, buttons, action) {
 }
 
 /**
- * Asks for input or confirmation, and runs the action. Resolves when the dialog closes, with
- * whether the action succeeded. Closing it aborts the action's signal.
- * @param {{ title: string, verb: string, kind?: string, isWide?: boolean }} texts
- * @param {Child} fields @param {(signal: AbortSignal) => unknown} action
+ * Runs a step of a dialog's action that Cancel stops, by aborting the signal.
+ * @typedef {<T>(step: (signal: AbortSignal) => Promise<T>) => Promise<T>} Cancellable
+ */
+
+/**
+ * Asks for input or confirmation, and runs the action. Outside its cancellable steps the action goes
+ * on when the dialog closes, and the user is told so. Resolves when the dialog has closed and the
+ * action has ended, with whether the action succeeded and the user is still on the page.
+ * @param {{ title: string, verb: string, kind?: string, isWide?: boolean, isFinal?: boolean }} texts
+ *   A final dialog only reports, so it has no Cancel.
+ * @param {Child} fields @param {(cancellable: Cancellable) => unknown} action
  * @returns {Promise<boolean>}
  */
-export function ask({ title, verb, kind, isWide }, fields, action) {
-  const closed = new AbortController();
-  const cancel = h("button", { type: "button", onclick: () => dialog.close() }, "Cancel");
-  const body = form(fields, [cancel, submit(verb, kind)], async () => {
-    await action(closed.signal);
-    dialog.close("done");
+export async function ask({ title, verb, kind, isWide, isFinal }, fields, action) {
+  const [closed, address] = [new AbortController(), location.hash];
+  let [isTooLate, succeeded] = [false, Promise.resolve(false)];
+  const cancel = h("button", { type: "button" }, "Cancel");
+  const setTooLate = (/** @type {boolean} */ value) => {
+    isTooLate = value;
+    cancel.textContent = value ? "Close" : "Cancel";
+  };
+  /** @type {Cancellable} */
+  const cancellable = async (step) => {
+    setTooLate(false);
+    const result = await step(closed.signal);
+    closed.signal.throwIfAborted();
+    setTooLate(true);
+    return result;
+  };
+  const run = async () => {
+    setTooLate(true);
+    try {
+      await action(cancellable);
+    } finally {
+      setTooLate(false);
+    }
+    close();
+  };
+  const body = form(fields, [!isFinal && cancel, submit(verb, kind)], () => {
+    const running = run();
+    // The form shows the error.
+    succeeded = running.then(() => true).catch(() => false);
+    return running;
   });
   const attributes = { "class": isWide && "large", "aria-label": title };
   const dialog = h("dialog", attributes, h("h2", "", title), body);
+  // The event `close` comes later, and a step could begin in between.
+  const close = () => {
+    if (closed.signal.aborted) return;
+    if (isTooLate) toast(`${title}: it is too late to cancel. The request was sent.`, "bad");
+    closed.abort();
+    dialog.close();
+    dialog.remove();
+  };
+  cancel.onclick = dialog.oncancel = dialog.onclose = close;
+  addEventListener("hashchange", close, { signal: closed.signal });
   document.body.append(dialog);
   dialog.showModal();
-  addEventListener("hashchange", () => dialog.close(), { signal: closed.signal });
-  return new Promise((resolve) => {
-    dialog.onclose = () => {
-      closed.abort();
-      dialog.remove();
-      resolve(dialog.returnValue === "done");
-    };
-  });
+  await new Promise((resolve) => closed.signal.addEventListener("abort", resolve));
+  return (await succeeded) && address === location.hash;
 }
 
 /** @param {string} title @param {string} verb @param {Child} text @param {() => unknown} action */

@@ -34,10 +34,17 @@ export const muted = (...text) => h("span", "muted", text);
 /** @param {...Child} text */
 export const code = (...text) => h("code", "", text);
 
+/**
+ * A message in which commands stand between backticks.
+ * @param {string} message
+ */
+export const prose = (message) =>
+  message.split(/`([^`]+)`/).map((part, at) => (at % 2 === 0 ? part : code(part)));
+
 /** @param {string} href @param {...Child} text */
 export const link = (href, ...text) => h("a", { href }, text);
 
-/** @param {Tone} tone @param {string} title @param {...Child} text */
+/** @param {Tone} tone @param {Child} title @param {...Child} text */
 export function notice(tone, title, ...text) {
   const body = h("div", "", h("strong", "", title), text.length > 0 && h("div", "", text));
   return h("div", `notice ${tone}`, icon(tone === "good" ? "check" : "warning"), body);

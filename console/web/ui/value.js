@@ -116,7 +116,8 @@ export async function diffView(name, before, after) {
   } of before === after ? [] : comparable([before, after])) {
     if (typeof old !== "string" || typeof now !== "string" || old === now) continue;
     // A final line break on both sides keeps an appended line from marking the one before it.
-    const { hunks } = await call("diff", { old: old && `${old}\n`, new: now && `${now}\n` });
+    const [left, right] = [old, now].map((it) => it && `${it.replaceAll("\r", "␍")}\n`);
+    const { hunks } = await call("diff", { old: left, new: right });
     const lines = hunks.flatMap((hunk, at) => (at === 0 ? hunk : [undefined, ...hunk]));
     const shown = lines
       .slice(0, SHOWN_DIFF_LINES)

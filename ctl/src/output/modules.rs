@@ -200,6 +200,7 @@ pub fn json(modules: &Modules) -> String {
             .quoted("failure_policy", policy_name(module.failure_policy()))
             .raw("disabled_by_failures", module.disabled_by_failures)
             .raw("settings", settings_json(&module.settings.clone().unwrap_or_default()))
+            .quoted("settings_version", &module.settings_version)
             .raw("activating", module.activating)
             .quoted("activation_failure", &module.activation_failure)
             .raw("missed_reactions", missed_json(module.missed_reactions.as_ref()))

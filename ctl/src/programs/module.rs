@@ -74,6 +74,15 @@ const GRANT: Flag = flag(
     "key prefixes that the module may read and write, and whose changes it receives",
 );
 
+const NO_GRANTS: Flag = flag("no-grants", Kind::Bool, "", "take all grants from the module");
+
+const IF_UNCHANGED: Flag = flag(
+    "if-settings-version",
+    Kind::Text,
+    "",
+    "fail if somebody has changed the module since `module get --print-config` showed this version",
+);
+
 const AS: Flag = flag(
     "as",
     Kind::Text,
@@ -173,7 +182,9 @@ pub const MODULE: Command = Command::new(
         .flags(with_settings![
             flag("digest", Kind::Text, "", "component to activate, if several have this name"),
             GRANT,
+            NO_GRANTS,
             ON_FAILURE,
+            IF_UNCHANGED,
         ])
         .run(|invocation| Box::pin(module::activate(invocation))),
     Command::new("configure", "<name> [options]", "Changes some of a module's settings")
@@ -185,7 +196,7 @@ pub const MODULE: Command = Command::new(
                 "let two roles use it",
             ),
         ])
-        .flags(with_settings![])
+        .flags(with_settings![IF_UNCHANGED])
         .run(|invocation| Box::pin(module::configure(invocation))),
     Command::new("get", "<name> [options]", "Downloads a module, or prints its configuration")
         .flags(&[

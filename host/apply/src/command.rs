@@ -16,6 +16,7 @@ pub(crate) const NOT_FOUND: u32 = 5;
 pub(crate) const PERMISSION_DENIED: u32 = 7;
 pub const RESOURCE_EXHAUSTED: u32 = 8;
 pub const FAILED_PRECONDITION: u32 = 9;
+pub(crate) const ABORTED: u32 = 10;
 pub(crate) const INTERNAL: u32 = 13;
 
 /// etcd's message for a write that does not fit.

@@ -87,6 +87,7 @@ pub use module::rows::module_rows;
 pub use module::target::{ID_MARK, Target};
 pub use module::tenant_rows::{TENANT_ROWS_FULL, tenant_bytes};
 pub use module::validation::{Checked, NewSettings, check_module_settings};
+pub use module::versions::{check_settings_version, settings_version};
 pub use module::wait::Wait;
 pub use module::waiters::{Subscription, SubscriptionState, Waiters};
 pub use observer::Observer;

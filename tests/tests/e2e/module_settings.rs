@@ -88,6 +88,11 @@ async fn check_invalid_config_changes_nothing(ctl: &Ctl, directory: &Path) -> Re
     ensure!(index().await? == before, "an invalid configuration entered the log");
     fails(ctl, "module configure other --warn-only", &["NotFound", "other"]).await?;
     ensure!(ctl.trimmed("module get probe --print-config").await? == STRICT);
+    let listed = ctl.json("module list -w json").await?;
+    let version = listed["modules"][0]["settings_version"].as_str().unwrap_or_default();
+    let unchanged = format!("module configure probe --if-settings-version={version}");
+    ctl.succeeds(&format!("{unchanged} --fuel=900000000")).await?;
+    fails(ctl, &format!("{unchanged} --warn-only"), &["the module has changed since"]).await?;
     // Another activation keeps the settings.
     ctl.succeeds("module deploy built.wasm").await?;
     fails(ctl, "put /p/a 1", &["closed today"]).await

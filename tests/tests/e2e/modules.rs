@@ -43,7 +43,7 @@ async fn activate(
         grants: grants.iter().map(|grant| Bytes::copy_from_slice(grant.as_bytes())).collect(),
         // `safeguards` tests the other policies.
         failure_policy: module_pb::FailurePolicy::Disable.into(),
-        settings: None,
+        ..Default::default()
     };
     Ok(client.module().activate(request).await?.into_inner())
 }

@@ -8,7 +8,7 @@ import { button, loaded } from "../../ui/feedback.js";
 import { ask, confirmDanger } from "../../ui/form.js";
 import { heading, notice } from "../../ui/parts.js";
 import { rolesCard } from "./roles.js";
-import { tenantsCard } from "./tenants.js";
+import { listTenants, tenantsCard } from "./tenants.js";
 import { usersCard } from "./users.js";
 
 /** @import { Visit } from "../../lib/route.js" */
@@ -72,8 +72,9 @@ async function load(pages, signal) {
       "",
       button("Show more", () => go(`#/access?pages=${pages + 1}`)),
     );
-  const tenants = session.isRoot && (await tenantsCard(signal));
-  return [tenants, usersCard(users, roleNames), rolesCard(roles), more];
+  const listed = session.isRoot ? await listTenants(signal) : undefined;
+  const tenants = listed && tenantsCard(listed);
+  return [usersCard(users, roleNames), rolesCard(roles, listed?.tenants ?? []), more, tenants];
 }
 
 /** @param {Visit} visit */

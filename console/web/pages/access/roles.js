@@ -1,11 +1,19 @@
 // The table of roles, and the dialogs that change their permissions.
 
 import { call } from "../../api/client.js";
-import { decode, encode, fromLabel, label, prefixEnd, prefixRange } from "../../lib/bytes.js";
+import {
+  decode,
+  encode,
+  fromLabel,
+  label,
+  nameLabel,
+  prefixEnd,
+  prefixRange,
+} from "../../lib/bytes.js";
 import { h } from "../../ui/dom.js";
 import { ask, confirmDanger, field, input, select } from "../../ui/form.js";
 import { badge, card, code, muted, row, state, table } from "../../ui/parts.js";
-import { change } from "./users.js";
+import { change, typedName } from "./users.js";
 
 /**
  * @import { Column } from "../../ui/parts.js"
@@ -30,7 +38,7 @@ function extent(permission) {
 function addRole() {
   const name = input({ required: true });
   return ask({ title: "Add a role", verb: "Add" }, field("Name", name), () =>
-    call("Auth/RoleAdd", { name: name.value }),
+    call("Auth/RoleAdd", { name: typedName(name) }),
   );
 }
 
@@ -64,16 +72,24 @@ function grant(name) {
       key: encode(first),
       range_end: kind.value === "range" ? encode(fromLabel(end.value)) : "",
     };
+    if (kind.value === "range" && fromLabel(end.value) <= first && fromLabel(end.value) !== "\0") {
+      throw new Error("The end of the range must come after its start.");
+    }
     const range = ["prefix", "all"].includes(kind.value) ? prefixRange(first) : explicit;
     return call("Auth/RoleGrantPermission", { name, perm: { permType: access.value, ...range } });
   });
 }
 
-/** @param {string} role @param {Api.Permission} permission */
-function permissionLine(role, permission) {
+/** @param {string} role @param {Api.Permission} permission @param {Api.Tenant} [tenant] */
+function permissionLine(role, permission, tenant) {
   const { key, range_end, permType = "READ" } = permission;
   const [kind, keys] = extent(permission);
-  const text = [`${role} loses its access to ${kind} `, code(keys), "."];
+  const text = [
+    `${role} loses its access to ${kind} `,
+    code(keys),
+    ".",
+    tenant?.prefix === key && " The tenant's users can then no longer use its keys.",
+  ];
   const revoke = () =>
     confirmDanger("Revoke permission", "Revoke", text, () =>
       call("Auth/RoleRevokePermission", { role, key, range_end }),
@@ -88,22 +104,25 @@ function permissionLine(role, permission) {
   );
 }
 
-/** @param {Role[]} roles */
-export function rolesCard(roles) {
+/** @param {Role[]} roles @param {Api.Tenant[]} tenants */
+export function rolesCard(roles, tenants) {
   const rows = roles.map(({ name, permissions }) => {
+    const tenant = tenants.find((it) => it.name === name);
     const remove = () =>
       confirmDanger(`Delete role ${name}`, "Delete", "Its users lose its permissions.", () =>
         call("Auth/RoleDelete", { role: name }),
       );
     const lines =
       permissions.length > 0
-        ? permissions.map((it) => permissionLine(name, it))
+        ? permissions.map((it) => permissionLine(name, it, tenant))
         : muted(name === "root" ? "Everything" : "None");
     const actions = [
       name !== "root" && change("Grant", () => grant(name), name),
-      name !== "root" && change("Delete", remove, `role ${name}`, "risky"),
+      // A tenant's role is deleted with the tenant.
+      name !== "root" && !tenant && change("Delete", remove, `role ${name}`, "risky"),
     ];
-    return row(COLUMNS, name, [h("strong", "", name), h("div", "lines", lines), actions]);
+    const title = [h("strong", "", nameLabel(name)), tenant && [" ", badge("info", "Tenant")]];
+    return row(COLUMNS, name, [title, h("div", "lines", lines), actions]);
   });
   const none = state(
     "lock",

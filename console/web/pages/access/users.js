@@ -1,6 +1,7 @@
 // The table of users, and the dialogs that change them.
 
 import { call } from "../../api/client.js";
+import { nameLabel } from "../../lib/bytes.js";
 import { go } from "../../lib/route.js";
 import { mayAdminister } from "../../state/session.js";
 import { h } from "../../ui/dom.js";
@@ -16,6 +17,12 @@ const COLUMNS = ["User", "Roles", ["Actions", "controls"]];
 const passwordInput = () =>
   input({ type: "password", required: true, autocomplete: "new-password" });
 
+/** @param {HTMLInputElement} name */
+export function typedName({ value }) {
+  if (value.trim() === "") throw new Error("Enter a name.");
+  return value.trim();
+}
+
 function addUser() {
   const [name, password] = [input({ required: true }), passwordInput()];
   const none = checkbox("No password: the user signs in with a client certificate");
@@ -26,7 +33,7 @@ function addUser() {
     () => {
       const no_password = none.box.checked;
       return call("Auth/UserAdd", {
-        name: name.value,
+        name: typedName(name),
         password: no_password ? "" : password.value,
         options: { no_password },
       });
@@ -52,23 +59,22 @@ function changeRoles({ name, roles }, all) {
   // The root role can be granted without having been added.
   const choices = [...new Set(["root", ...all, ...roles])].map((role) => ({
     role,
-    ...checkbox(role, roles.includes(role)),
+    ...checkbox(nameLabel(role), roles.includes(role)),
   }));
   const held = new Set(roles);
   return ask(
     { title: `Roles of ${name}`, verb: "Save" },
     choices.map((it) => it.element),
     async () => {
-      // Grants come first, and the root role is revoked last: the user may be changing their own.
-      for (const { role } of choices.filter((it) => it.box.checked && !held.has(it.role))) {
-        await call("Auth/UserGrantRole", { user: name, role });
-        held.add(role);
-      }
-      for (const { role } of choices
-        .filter((it) => !it.box.checked && held.has(it.role))
-        .reverse()) {
-        await call("Auth/UserRevokeRole", { name, role });
-        held.delete(role);
+      // Roles are revoked first, since a user can have only one tenant. The root role is revoked
+      // last, since users may be changing their own.
+      const turn = (/** @type {typeof choices[0]} */ { role, box }) =>
+        box.checked ? 1 : role === "root" ? 2 : 0;
+      const changed = choices.filter(({ role, box }) => box.checked !== held.has(role));
+      for (const { role } of changed.toSorted((a, b) => turn(a) - turn(b))) {
+        if (held.has(role)) await call("Auth/UserRevokeRole", { name, role });
+        else await call("Auth/UserGrantRole", { user: name, role });
+        if (!held.delete(role)) held.add(role);
       }
     },
   );
@@ -98,14 +104,14 @@ export function change(text, dialog, subject, kind = "") {
 export function usersCard(users, roleNames) {
   const rows = users.map((user) => {
     const { name, roles } = user;
-    const held = roles.map((role) => badge(role === "root" ? "warn" : "neutral", role));
+    const held = roles.map((role) => badge(role === "root" ? "warn" : "neutral", nameLabel(role)));
     const actions = [
       change("Roles", () => changeRoles(user, roleNames), name),
       change("Password", () => changePassword(name), name),
       change("Delete", () => deleteUser(name), `user ${name}`, "risky"),
     ];
     return row(COLUMNS, name, [
-      h("strong", "", name),
+      h("strong", "", nameLabel(name)),
       held.length > 0 ? h("div", "actions", held) : muted("None"),
       actions,
     ]);

@@ -1,7 +1,8 @@
 // The cluster page: members, alarms, charts, elections and doctor's findings.
 
-import { call, credentials } from "../../api/client.js";
-import { clock, count, counted, hexId, sentence, size } from "../../lib/format.js";
+import { call } from "../../api/client.js";
+import { clock, count, counted, hexId, size } from "../../lib/format.js";
+import { sentence } from "../../lib/messages.js";
 import {
   cluster,
   hasQuorum,
@@ -26,9 +27,11 @@ import {
   link,
   muted,
   notice,
+  prose,
   row,
   table,
 } from "../../ui/parts.js";
+import { downloadBackup } from "./backup.js";
 import { changeLimits } from "./limits.js";
 import {
   addMember,
@@ -65,20 +68,10 @@ const COLUMNS = [
   ["Actions", "controls"],
 ];
 
-/** A plain form, so that the browser streams the file to disk. */
-async function downloadBackup() {
-  // This renews an expired token, which the form could not.
-  await call("Cluster/Status", {});
-  const token = h("input", { type: "hidden", name: "token", value: credentials.token() });
-  const form = h("form", { method: "post", action: "api/backup", hidden: true }, token);
-  document.body.append(form);
-  form.submit();
-  form.remove();
-}
+const raised = () => [...new Set(members().flatMap(({ status }) => status?.errors ?? []))];
 
 function alarms() {
-  const errors = new Set(members().flatMap(({ status }) => status?.errors ?? []));
-  return [...errors].flatMap((error) => {
+  return raised().flatMap((error) => {
     const [, memberID, name] = ALARM.exec(error) ?? [];
     if (!name) return [];
     const advice = ALARM_ADVICE[name] ?? "The problems below say what to do.";
@@ -181,6 +174,7 @@ function memberRow(of) {
   ].filter(Boolean);
   const title = [
     h("strong", "", name),
+    !member.name && h("div", "hint", member.peerURLs?.join(", ")),
     of === self() && muted(" (this member)"),
     placement.length > 0 && h("div", "hint", placement.join(" · ")),
     address,
@@ -222,7 +216,7 @@ async function findings(problems, signal) {
     const found = all.filter(({ result }) => result === "problem");
     patch(
       problems,
-      found.map((it) => notice("warn", wording(it), sentence(it.advice))),
+      found.map((it) => notice("warn", prose(wording(it)), prose(sentence(it.advice)))),
     );
   }
   const items = all
@@ -233,7 +227,7 @@ async function findings(problems, signal) {
         "li",
         "",
         mark,
-        h("div", "grow", it.ok && h("span", "unseen", "Passed: "), wording(it)),
+        h("div", "grow", it.ok && h("span", "unseen", "Passed: "), prose(wording(it))),
       );
     });
   return h("ul", "list", items);
@@ -248,8 +242,10 @@ export function clusterPage({ signal }) {
     () => FINDINGS_MS,
     () => findings(problems, signal),
   );
-  let newest = cluster.events[0];
+  const news = () => JSON.stringify([cluster.events[0], raised()]);
+  let checked = news();
   onCluster(() => {
+    if (cluster.isRemoved) return [top, list].forEach((part) => patch(part));
     if (!cluster.status) return patch(list, failure(cluster.error));
     const sorted = members().toSorted((a, b) =>
       (a.member.name ?? "").localeCompare(b.member.name ?? ""),
@@ -258,11 +254,15 @@ export function clusterPage({ signal }) {
     patch(list, table("Members", COLUMNS, sorted.map(memberRow)));
     patch(history, events());
     for (const part of [top, list]) part.classList.toggle("stale", Boolean(cluster.error));
-    if (newest !== cluster.events[0]) checks.refresh();
-    newest = cluster.events[0];
+    if (checked !== news()) checks.refresh();
+    checked = news();
   }, signal);
   const backup = session.isRoot && button([icon("download"), "Download backup"], downloadBackup);
-  const maintenance = [button("Limits", changeLimits), button("Compact", compact), button("Defragment", defragment)];
+  const maintenance = [
+    button("Limits", changeLimits),
+    button("Compact", compact),
+    button("Defragment", defragment),
+  ];
   const add = button([icon("plus"), "Add member"], addMember, "small");
   return [
     heading("Cluster", "", mayAdminister() && maintenance, backup),

@@ -14,7 +14,13 @@ const MINUTE_NS = 60e9;
  */
 function amount(name, choices, [unit, number]) {
   const kind = select(choices, unit);
-  const value = input({ type: "number", min: "0", step: "any", required: true, value: number || "" });
+  const value = input({
+    type: "number",
+    min: "0",
+    step: "any",
+    required: true,
+    value: number || "",
+  });
   kind.onchange = () => (value.disabled = ["flags", "none"].includes(kind.value));
   kind.dispatchEvent(new Event("change"));
   return {
@@ -49,12 +55,21 @@ export async function changeLimits() {
   const { cluster = {}, flags = {} } = await call("Cluster/Limits", {});
   const quota = amount(
     "Quota",
-    [["flags", fromFlags(quotaOf(flags))], ["MiB", "MiB"], ["none", "No quota"]],
+    [
+      ["flags", fromFlags(quotaOf(flags))],
+      ["MiB", "MiB"],
+      ["none", "No quota"],
+    ],
     quotaOf(cluster),
   );
   const history = amount(
     "History to keep",
-    [["flags", fromFlags(retentionOf(flags))], ["minutes", "Minutes"], ["revisions", "Revisions"], ["none", "All"]],
+    [
+      ["flags", fromFlags(retentionOf(flags))],
+      ["minutes", "Minutes"],
+      ["revisions", "Revisions"],
+      ["none", "All"],
+    ],
     retentionOf(cluster),
   );
   const effect =
@@ -68,7 +83,8 @@ export async function changeLimits() {
       changes.quota_bytes = quota.kind.value === "none" ? "-1" : whole(mebibytes * MIB);
     }
     if (history.isChanged() && history.kind.value !== "flags") {
-      if (!history.value.disabled && kept === 0) throw new Error("Keep more than 0, or choose All.");
+      if (!history.value.disabled && kept === 0)
+        throw new Error("Keep more than 0, or choose All.");
       changes.retention = {
         period_ns: whole(history.kind.value === "minutes" ? kept * MINUTE_NS : 0),
         revisions: whole(history.kind.value === "revisions" ? kept : 0),

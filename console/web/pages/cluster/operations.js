@@ -3,7 +3,7 @@
 
 import { LONG, call } from "../../api/client.js";
 import { count, counted, hexId, size } from "../../lib/format.js";
-import { leader, memberName, members, quorum, self } from "../../state/cluster.js";
+import { cluster, leader, memberName, members, quorum, self } from "../../state/cluster.js";
 import { fill, h } from "../../ui/dom.js";
 import { toast } from "../../ui/feedback.js";
 import { ask, checkbox, field, input } from "../../ui/form.js";
@@ -104,7 +104,7 @@ export async function addMember() {
   const roles = [learner.element, replica.element];
   const fields = [field("Name", name), field("Peer URL", url), ...roles, preview];
   const isAdded = await ask({ title: "Add a member", verb: "Add" }, fields, async () => {
-    const urls = url.value.split(",");
+    const urls = url.value.split(",").map((it) => it.trim());
     const added = replica.box.checked
       ? await call("Cluster/AddReplica", { peer_urls: urls })
       : await call("Cluster/MemberAdd", { peerURLs: urls, isLearner: learner.box.checked });
@@ -114,7 +114,8 @@ export async function addMember() {
   const shown = block("Flags of the new member", flags);
   shown.classList.add("wrap", "command");
   const text = `Start ${name.value} with an empty data directory, its listen URLs and these flags.`;
-  await confirm("The member is added", "Done", text, shown, async () => {});
+  const texts = { title: "The member is added", verb: "Done", isFinal: true };
+  await ask(texts, [h("p", "", text), shown], () => {});
 }
 
 /** @param {Api.MemberStatus} of */
@@ -141,6 +142,7 @@ export function removeMember({ member: { ID, isLearner }, reachable }) {
   ];
   const remove = async () => {
     await call("Cluster/MemberRemove", { ID });
+    cluster.isRemoved = isOwn;
     toast(`${name} is removed.`);
   };
   return confirm("Remove a member", "Remove", effect, more, remove, "danger");

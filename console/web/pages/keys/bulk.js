@@ -42,7 +42,11 @@ export class Preview {
       const request = this.#request();
       fill(this.element, request && loading());
       if (!request) return undefined;
-      const plan = await call("plan", { job: request.job }, { ...LONG, signal, file: request.file });
+      const plan = await call(
+        "plan",
+        { job: request.job },
+        { ...LONG, signal, file: request.file },
+      );
       signal.throwIfAborted();
       fill(this.element, this.#describe(plan));
       return { ...request, plan };
@@ -57,10 +61,21 @@ export class Preview {
   #describe(plan) {
     const large = "Some watchers and standbys do not accept a revision of this size.";
     return [
-      h("p", "", "Writes ", h("strong", "", counted(plan.written, "key")), " in one revision", others(plan).map((text) => `; ${text}`), "."),
+      h(
+        "p",
+        "",
+        "Writes ",
+        h("strong", "", counted(plan.written, "key")),
+        " in one revision",
+        others(plan).map((text) => `; ${text}`),
+        ".",
+      ),
       plan.lines.length > 0 && block("Some of the keys", plan.lines.join("\n")),
       plan.conflicts > 0 && plan.written > 0 && this.#skip.element,
-      plan.is_large && [notice("warn", "This is larger than a request", large), this.#large.element],
+      plan.is_large && [
+        notice("warn", "This is larger than a request", large),
+        this.#large.element,
+      ],
     ];
   }
 
@@ -70,17 +85,21 @@ export class Preview {
    */
   async ask(texts, fields) {
     void this.refresh();
-    const isDone = await ask(texts, [fields, this.element], () => this.#write());
+    const isDone = await ask(texts, [fields, this.element], async (cancellable) =>
+      this.#write(await cancellable(() => this.#shown)),
+    );
     this.#loading.abort();
     return isDone;
   }
 
-  async #write() {
-    const shown = await this.#shown;
+  /** @param {(Request & { plan: Api.Plan }) | undefined} shown */
+  async #write(shown) {
     if (!shown) throw new Error("Nothing was written.");
     const { job, file, plan } = shown;
     if (plan.conflicts > 0 && !this.#skip.box.checked) {
-      throw new Error(`Nothing was written, because ${counted(plan.conflicts, "key")} would be skipped.`);
+      throw new Error(
+        `Nothing was written, because ${counted(plan.conflicts, "key")} would be skipped.`,
+      );
     }
     if (plan.is_large && !this.#large.box.checked) throw new Error("Confirm the large revision.");
     try {

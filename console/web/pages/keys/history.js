@@ -9,7 +9,7 @@ import { getKey } from "../../api/keys.js";
 import { watch } from "../../api/watch.js";
 import { decode, encode } from "../../lib/bytes.js";
 import { count, hexId, size } from "../../lib/format.js";
-import { bytesIn } from "../../lib/route.js";
+import { bytesIn, keyHref } from "../../lib/route.js";
 import { mayWrite } from "../../state/session.js";
 import { fill, h, patch } from "../../ui/dom.js";
 import { button, failure, loaded } from "../../ui/feedback.js";
@@ -50,7 +50,11 @@ async function undoChange(key, { kv, type }) {
   const before = await getKey(key, { revision: String(BigInt(kv.mod_revision) - 1n) });
   const command = code(`instarctl undo --rev ${kv.mod_revision}`);
   const text = [
-    h("p", "", before ? `Makes the key what it was before revision ${revision}.` : "Deletes the key."),
+    h(
+      "p",
+      "",
+      before ? `Makes the key what it was before revision ${revision}.` : "Deletes the key.",
+    ),
     h("p", "", "To undo all of that revision, run ", command, "."),
   ];
   await revertKey("Undo", text, revertJob(key, before, current), current);
@@ -70,6 +74,8 @@ class History {
   #authors = new Map();
   /** @type {(revision: Api.Int) => string} */
   #timeOf = () => "";
+  /** Lists the versions that were loaded since the comparison was shown. */
+  #updateChoices = () => {};
 
   /** @param {Bytes} key @param {AbortSignal} signal */
   constructor(key, signal) {
@@ -87,7 +93,7 @@ class History {
       this.#authors = found;
       this.#show();
     });
-    this.#compare(this.#versions[0], this.#versions[1]);
+    if (this.#versions.length > 0) await this.#compare(this.#versions[0]);
   }
 
   async #older() {
@@ -105,18 +111,15 @@ class History {
     this.#show();
   }
 
-  /**
-   * The watch stays open, so later changes appear too.
-   * @param {Api.Int} start @returns {Promise<void>}
-   */
-  async #search(start) {
+  /** The watch stays open, so later changes appear too. */
+  async #search() {
     this.#end = "searching";
     this.#show();
-    const request = { key: encode(this.key), start_revision: start };
+    const request = { key: encode(this.key), start_revision: "1" };
     for await (const response of watch(request, this.signal)) {
-      if (response.compact_revision) return this.#search(response.compact_revision);
+      if (!response?.events) continue;
       const all = new Map(
-        [...this.#versions, ...(response.events ?? [])].map((it) => [it.kv.mod_revision, it]),
+        [...this.#versions, ...response.events].map((it) => [it.kv.mod_revision, it]),
       );
       const sorted = [...all.values()].sort(
         (a, b) => Number(b.kv.mod_revision) - Number(a.kv.mod_revision),
@@ -126,20 +129,45 @@ class History {
     }
   }
 
-  /** @param {Api.WatchEvent | undefined} after @param {Api.WatchEvent | undefined} before */
-  #compare(after, before) {
-    if (!after) return;
-    const choices = this.#versions.map(
-      ({ kv }) => /** @type {[string, string]} */ ([kv.mod_revision, count(kv.mod_revision)]),
-    );
-    const from = select([...choices, ["", "Nothing"]], before?.kv.mod_revision ?? "");
-    const [to, shown] = [select(choices, after.kv.mod_revision), h("div")];
-    const value = (/** @type {string} */ revision) =>
-      decode(this.#versions.find((it) => it.kv.mod_revision === revision)?.kv.value);
+  /**
+   * The list may end before the previous version, so that is read from the store.
+   * @param {Api.WatchEvent} version @returns {Promise<Api.KeyValue | "none" | "compacted">}
+   */
+  async #previous({ kv }) {
+    if (kv.version === "1") return "none";
+    try {
+      return (await getKey(this.key, { revision: String(BigInt(kv.mod_revision) - 1n) })) ?? "none";
+    } catch (error) {
+      if (!isCompacted(error)) throw error;
+      return "compacted";
+    }
+  }
+
+  /** @param {Api.WatchEvent} after */
+  async #compare(after) {
+    const before = await this.#previous(after);
+    const pair = typeof before === "string" ? [after.kv] : [after.kv, before];
+    const known = () =>
+      new Map([...this.#versions.map(({ kv }) => kv), ...pair].map((kv) => [kv.mod_revision, kv]));
+    const [from, to, shown] = [select([]), select([]), h("div")];
+    const list = (/** @type {string[]} */ ...chosen) => {
+      /** @type {[string, string][]} */
+      const choices = [...known().keys()].map((revision) => [revision, count(revision)]);
+      /** @type {[string, string][]} */
+      const others = before === "compacted" ? [[before, "Compacted"]] : [];
+      fill(from, ...select([...choices, ...others, ["none", "Nothing"]]).options);
+      fill(to, ...select(choices).options);
+      [from.value, to.value] = chosen;
+    };
+    list(typeof before === "string" ? before : before.mod_revision, after.kv.mod_revision);
+    this.#updateChoices = () => list(from.value, to.value);
+    const value = (/** @type {string} */ revision) => decode(known().get(revision)?.value);
     const show = () =>
       fill(
         shown,
-        loaded(this.signal, () => diffView("Difference", value(from.value), value(to.value))),
+        from.value === "compacted"
+          ? state("clock", "The previous version has been compacted", "What changed is unknown.")
+          : loaded(this.signal, () => diffView("Difference", value(from.value), value(to.value))),
       );
     from.onchange = to.onchange = show;
     show();
@@ -148,7 +176,19 @@ class History {
   }
 
   #searchAll() {
-    void this.#search("1").catch((error) => fill(this.comparison, failure(error)));
+    void this.#search().catch((error) => fill(this.comparison, failure(error)));
+  }
+
+  /**
+   * The page of a version. A compaction may have removed the revision at which the oldest one was
+   * written, so that one is read just before the next.
+   * @param {number} at
+   */
+  #address(at) {
+    const [{ kv }, newer] = [this.#versions[at], this.#versions[at - 1]?.kv.mod_revision];
+    const isOldest = at === this.#versions.length - 1 && this.#end !== "more";
+    const readable = isOldest ? newer && String(BigInt(newer) - 1n) : kv.mod_revision;
+    return keyHref(this.key, readable ? { revision: readable } : {});
   }
 
   #ending() {
@@ -174,12 +214,7 @@ class History {
       const { kv, type } = version;
       const revision = count(kv.mod_revision);
       const actions = [
-        button(
-          "Diff",
-          () => this.#compare(version, this.#versions[at + 1]),
-          "small",
-          `Diff of revision ${revision}`,
-        ),
+        button("Diff", () => this.#compare(version), "small", `Diff of revision ${revision}`),
         mayWrite() &&
           at === 0 &&
           button("Undo", () => undoChange(this.key, version), "small", `Undo revision ${revision}`),
@@ -188,9 +223,7 @@ class History {
           !type &&
           button("Revert", () => revert(this.key, kv), "small", `Revert to revision ${revision}`),
       ];
-      const name = type
-        ? revision
-        : link(keyHref(this.key, { revision: kv.mod_revision }), revision);
+      const name = type ? revision : link(this.#address(at), revision);
       const author = this.#authors.size > 0 ? [this.#authors.get(kv.mod_revision)] : [];
       return row(columns, kv.mod_revision, [
         name,
@@ -203,6 +236,7 @@ class History {
     });
     const content =
       rows.length > 0 ? table("Versions", columns, rows) : state("key", "The key does not exist");
+    this.#updateChoices();
     patch(this.list, card("Versions", "", content, h("footer", "", this.#ending())));
   }
 }

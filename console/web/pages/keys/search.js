@@ -2,8 +2,9 @@
 
 import { stream } from "../../api/client.js";
 import { messageOf } from "../../api/error.js";
-import { decode, encode, fromLabel, label } from "../../lib/bytes.js";
-import { count, counted, sentence, size } from "../../lib/format.js";
+import { decode, encode, fromLabel, fromText, label, partLabel, text } from "../../lib/bytes.js";
+import { count, counted, size } from "../../lib/format.js";
+import { sentence } from "../../lib/messages.js";
 import { bytesIn, go, href, keyHref } from "../../lib/route.js";
 import { hasQuorum } from "../../state/cluster.js";
 import { fill, h, patch } from "../../ui/dom.js";
@@ -20,10 +21,10 @@ const SCOPES = { keys: "SEARCH_SCOPE_KEYS", values: "SEARCH_SCOPE_VALUES" };
 
 /** @param {Bytes} bytes @param {number} at @param {number} length */
 function marked(bytes, at, length) {
-  const shown = (/** @type {Bytes} */ part) => label(part.replace(/\s*\n\s*/g, " "));
+  const shown = (/** @type {Bytes} */ part) => partLabel(part.replace(/\s*\n\s*/g, " "));
   return [
     shown(bytes.slice(0, at)),
-    h("mark", "", label(bytes.slice(at, at + length))),
+    h("mark", "", partLabel(bytes.slice(at, at + length))),
     shown(bytes.slice(at + length)),
   ];
 }
@@ -31,8 +32,11 @@ function marked(bytes, at, length) {
 /** @param {Api.Match} match @param {Api.SearchRequest} request */
 function matchItem(match, request) {
   const [key, wanted] = [decode(match.key), decode(request.text)];
-  const folded = (/** @type {Bytes} */ it) =>
-    request.ignore_case ? it.replace(/[A-Z]/g, (c) => c.toLowerCase()) : it;
+  const folded = (/** @type {Bytes} */ it) => {
+    const lower = fromText(text(it)?.toLowerCase() ?? "");
+    // The position in the folded text must be that in the key.
+    return request.ignore_case && lower.length === it.length ? lower : it;
+  };
   const at = request.scope === SCOPES.values ? -1 : folded(key).indexOf(folded(wanted));
   const name = link(keyHref(key), code(at < 0 ? label(key) : marked(key, at, wanted.length)));
   const excerpt =

@@ -34,19 +34,25 @@ export async function exportPrefix(prefix) {
     subject(keys, prefix),
     ` as of revision ${count(revision)} to a file, as instarctl export does.`,
   );
-  await ask({ title: "Export keys", verb: "Export" }, [text, shown], async (signal) => {
-    /** @type {[Blob[], Api.Base64 | null]} */
-    let [parts, start] = [[], null];
-    Object.assign(shown, { hidden: false, value: 0 });
-    do {
-      /** @type {Api.Calls["export"][1]} */
-      const page = await call("export", { prefix: encode(prefix), revision, start }, { ...LONG, signal });
-      // The browser may keep a blob on disk, unlike a string.
-      parts = [...parts, new Blob([page.lines])];
-      [start, shown.value] = [page.next, shown.value + page.keys];
-    } while (start);
-    saveFile(`instar-keys-${revision}.jsonl`, new Blob(parts, { type: "application/jsonl" }));
-  });
+  await ask({ title: "Export keys", verb: "Export" }, [text, shown], (cancellable) =>
+    cancellable(async (signal) => {
+      /** @type {[Blob[], Api.Base64 | null]} */
+      let [parts, start] = [[], null];
+      Object.assign(shown, { hidden: false, value: 0 });
+      do {
+        /** @type {Api.Calls["export"][1]} */
+        const page = await call(
+          "export",
+          { prefix: encode(prefix), revision, start },
+          { ...LONG, signal },
+        );
+        // The browser may keep a blob on disk, unlike a string.
+        parts = [...parts, new Blob([page.lines])];
+        [start, shown.value] = [page.next, shown.value + page.keys];
+      } while (start);
+      saveFile(`instar-keys-${revision}.jsonl`, new Blob(parts, { type: "application/jsonl" }));
+    }),
+  );
 }
 
 /** @param {Bytes} prefix */
@@ -56,11 +62,18 @@ export async function copyPrefix(prefix) {
   const overwrite = checkbox("Overwrite keys that exist");
   const preview = new Preview(() => {
     const [from, to] = [prefix, fromLabel(target.value)].map(encode);
-    return to === from || to === "" ? undefined : { job: { copy: { from, to, overwrites: overwrite.box.checked } } };
+    return to === from || to === ""
+      ? undefined
+      : { job: { copy: { from, to, overwrites: overwrite.box.checked } } };
   });
   target.oninput = overwrite.box.onchange = () => void preview.refresh();
-  const fields = [h("p", "", "Copies ", subject(keys, prefix), "."), field("To prefix", target), overwrite.element];
-  if (await preview.ask({ title: "Copy keys", verb: "Copy" }, fields)) go(prefixHref(fromLabel(target.value)));
+  const fields = [
+    h("p", "", "Copies ", subject(keys, prefix), "."),
+    field("To prefix", target),
+    overwrite.element,
+  ];
+  if (await preview.ask({ title: "Copy keys", verb: "Copy" }, fields))
+    go(prefixHref(fromLabel(target.value)));
 }
 
 /** @param {Bytes} prefix */
@@ -70,7 +83,10 @@ export async function importPrefix(prefix) {
   const move = checkbox("Move the keys under the current prefix");
   const preview = new Preview(() => {
     if (!picker.value) return undefined;
-    const job = { to: move.box.checked ? encode(prefix) : undefined, overwrites: overwrite.box.checked };
+    const job = {
+      to: move.box.checked ? encode(prefix) : undefined,
+      overwrites: overwrite.box.checked,
+    };
     return { job: { import: job }, file: chosenFile(picker) };
   });
   // Moving replaces the file's prefix. If that is unknown, or the keys are here already, it would
@@ -104,7 +120,8 @@ export async function deletePrefix(prefix) {
     async () => {
       const deleted = await deleteKnown(prefix, revision);
       if (deleted?.keys === 0) return toast("Another client has already deleted the keys.");
-      if (deleted) return offerUndo(counted(deleted.keys, "key"), restoreJob(prefix, deleted.revision));
+      if (deleted)
+        return offerUndo(counted(deleted.keys, "key"), restoreJob(prefix, deleted.revision));
       ({ keys, revision } = await countKeys(prefix));
       describe();
       throw new Error("Keys were added in the meantime. Confirm the new count.");

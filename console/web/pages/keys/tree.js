@@ -1,13 +1,14 @@
 // The tree of keys. It asks the server for one page of one level at a time.
 
 import { call, stream } from "../../api/client.js";
-import { decode, encode, label } from "../../lib/bytes.js";
+import { decode, encode, fromLabel, label } from "../../lib/bytes.js";
 import { count, counted, size } from "../../lib/format.js";
 import { bytesIn, keyHref, prefixHref } from "../../lib/route.js";
 import { hasQuorum } from "../../state/cluster.js";
 import { mayWrite, session } from "../../state/session.js";
 import { h, patch } from "../../ui/dom.js";
 import { button, loaded } from "../../ui/feedback.js";
+import { ask, field, input } from "../../ui/form.js";
 import { icon } from "../../ui/icons.js";
 import { badge, card, code, muted, row, state, table } from "../../ui/parts.js";
 import { emptied } from "./emptied.js";
@@ -21,6 +22,12 @@ const COLUMNS = ["Name", ["Keys", "number"], ["Size", "number"], ["Revision", "n
 /** A level with nothing but one prefix is opened too, to this depth. */
 const AUTOMATIC_LEVELS = 3;
 
+/**
+ * The prefixes that the user has opened, so that they are open again after a visit to a key.
+ * @type {Set<Bytes>}
+ */
+const opened = new Set();
+
 class Tree {
   body = h("tbody");
   /**
@@ -33,6 +40,11 @@ class Tree {
    * @type {Map<Bytes, string>}
    */
   #sizes = new Map();
+  /**
+   * The levels in which the user has gone to a name.
+   * @type {Set<Bytes>}
+   */
+  #partial = new Set();
 
   /** @param {Bytes} root @param {AbortSignal} signal */
   constructor(root, signal) {
@@ -56,6 +68,9 @@ class Tree {
     this.levels.set(prefix, { ...page, entries });
     const only = entries.length === 1 && entries[0].is_prefix && decode(entries[0].key);
     if (only && automatic > 0 && !this.levels.has(only)) await this.load(only, automatic - 1);
+    for (const inner of entries.filter((it) => it.is_prefix).map(({ key }) => decode(key))) {
+      if (opened.has(inner) && !this.levels.has(inner)) await this.load(inner);
+    }
     this.#show();
   }
 
@@ -65,8 +80,21 @@ class Tree {
 
   /** @param {Bytes} prefix */
   async #toggle(prefix) {
-    if (this.levels.delete(prefix)) this.#show();
-    else await this.load(prefix);
+    opened.delete(prefix);
+    if (this.levels.delete(prefix)) return this.#show();
+    opened.add(prefix);
+    await this.load(prefix);
+  }
+
+  /** Lists a level from a name on. @param {Bytes} prefix */
+  async #jump(prefix) {
+    const name = input({ class: "mono" });
+    const fields = field("Name", name, "The list starts there. Leave it empty for the beginning.");
+    await ask({ title: "Go to a name", verb: "Go" }, fields, async () => {
+      this.levels.set(prefix, { next: encode(prefix + fromLabel(name.value)) });
+      this.#partial.add(prefix);
+      await this.load(prefix, 0);
+    });
   }
 
   /** @param {Bytes} prefix */
@@ -140,13 +168,14 @@ class Tree {
       const own = row(COLUMNS, `${entry.key}/`, [title, count(entry.keys), this.#size(entry), ""]);
       return [own, ...this.#rows(key, depth + 1)];
     });
-    if (!next) return rows;
+    if (!next && !this.#partial.has(prefix)) return rows;
     const more = h(
       "div",
       "node",
       indent(),
       h("span", "spacer"),
-      button("Show more", () => this.load(prefix), "small"),
+      next && button("Show more", () => this.load(prefix), "small"),
+      button("Go to a name", () => this.#jump(prefix), "small"),
     );
     return [...rows, row(COLUMNS, `more ${encode(prefix)}`, [more, "", "", ""])];
   }

@@ -48,7 +48,10 @@ export const revertJob = (key, version, current, drops_lost_lease = false) => ({
 /** @param {string} what @param {Api.Job} job */
 export async function undoDelete(what, job) {
   const text = h("p", "", `Restores ${what}. A key that exists again is kept.`);
-  const isDone = await new Preview(() => ({ job })).ask({ title: "Undo the delete", verb: "Restore" }, text);
+  const isDone = await new Preview(() => ({ job })).ask(
+    { title: "Undo the delete", verb: "Restore" },
+    text,
+  );
   if (isDone) go();
 }
 
@@ -57,7 +60,11 @@ export async function undoDelete(what, job) {
  * @param {string} what @param {Api.Job} job
  */
 export function offerUndo(what, job) {
-  toast(`Deleted ${what}.`, "good", button("Undo", () => undoDelete(what, job), "small"));
+  toast(
+    `Deleted ${what}.`,
+    "good",
+    button("Undo", () => undoDelete(what, job), "small"),
+  );
 }
 
 /**
@@ -66,6 +73,9 @@ export function offerUndo(what, job) {
  */
 export async function revertKey(verb, text, job, current) {
   const changes = await diffView("Changes", decode(current?.value), decode(job.revert.value));
-  const isDone = await new Preview(() => ({ job })).ask({ title: verb, verb, isWide: true }, [text, changes]);
+  const isDone = await new Preview(() => ({ job })).ask({ title: verb, verb, isWide: true }, [
+    text,
+    changes,
+  ]);
   if (isDone) go(keyHref(decode(job.revert.key)));
 }

@@ -1,11 +1,9 @@
 // Shows the changes under a prefix as they happen. After an outage it resumes without a gap.
 
-import { isOutage } from "../../api/error.js";
 import { watch } from "../../api/watch.js";
 import { decode, label, prefixRange, readable } from "../../lib/bytes.js";
 import { clock, count, counted, size } from "../../lib/format.js";
 import { bytesIn, keyHref } from "../../lib/route.js";
-import { sleep } from "../../lib/time.js";
 import { h, patch } from "../../ui/dom.js";
 import { button, failure, toast } from "../../ui/feedback.js";
 import { badge, card, code, link, muted, row, state, table } from "../../ui/parts.js";
@@ -17,7 +15,6 @@ const KEPT_EVENTS = 200;
 const PREVIEW_CHARACTERS = 80;
 /** The table is redrawn at most this often, however fast events arrive. */
 const REDRAW_MS = 200;
-const RETRY_MS = 1000;
 /** @type {Column[]} */
 const COLUMNS = [["Received", "wide"], "Change", "Key", "Value", ["Revision", "number wide"]];
 
@@ -65,43 +62,28 @@ class Watch {
   #isConnected = false;
   /** @type {unknown} */
   #error = undefined;
-  /** @type {Api.Int | undefined} */
-  #next = undefined;
 
   /** @param {Bytes} prefix @param {AbortSignal} signal */
   async follow(prefix, signal) {
-    while (!signal.aborted && !this.#error) {
-      try {
-        const request = {
-          ...prefixRange(prefix),
-          start_revision: this.#next,
-          progress_notify: true,
-        };
-        for await (const response of watch(request, signal)) this.#receive(response);
-      } catch (error) {
-        if (!isOutage(error)) this.#error = error;
+    try {
+      const request = { ...prefixRange(prefix), progress_notify: true };
+      for await (const response of watch(request, signal)) {
+        this.#isConnected = response !== undefined;
+        if (response) this.#receive(response);
       }
-      this.#isConnected = false;
-      await sleep(RETRY_MS, signal);
+    } catch (error) {
+      this.#error = error;
     }
   }
 
   /** @param {Api.WatchResponse} response */
-  #receive(response) {
-    const { events = [], header, created, compact_revision } = response;
+  #receive({ events = [], compact_revision }) {
     if (compact_revision) {
       toast(
         `Changes before revision ${count(compact_revision)} may be missing: they were compacted.`,
         "bad",
       );
-      this.#next = compact_revision;
-      return;
     }
-    // The confirmation of a resumed watch comes before the changes that were missed.
-    const isCurrent = !created || this.#next === undefined;
-    const last = events.at(-1)?.kv.mod_revision ?? (isCurrent ? header.revision : undefined);
-    if (last !== undefined) this.#next = String(BigInt(last) + 1n);
-    this.#isConnected = true;
     this.#received += events.length;
     this.#waiting = [...this.#waiting, ...events].slice(-KEPT_EVENTS);
   }

@@ -9,7 +9,19 @@ import { mayWrite } from "../../state/session.js";
 import { h } from "../../ui/dom.js";
 import { button, live, toast } from "../../ui/feedback.js";
 import { confirmDanger } from "../../ui/form.js";
-import { bar, card, code, facts, heading, link, muted, row, state, table } from "../../ui/parts.js";
+import {
+  bar,
+  card,
+  code,
+  facts,
+  heading,
+  link,
+  muted,
+  notice,
+  row,
+  state,
+  table,
+} from "../../ui/parts.js";
 
 /** @import { Visit } from "../../lib/route.js" @import { Column } from "../../ui/parts.js" */
 
@@ -37,6 +49,15 @@ export function timeLeft({ TTL, grantedTTL }) {
     bar("Time left", left, whole, left < whole / 4 ? "warn" : "good"),
     duration(left),
   );
+}
+
+/** @param {import("../../api/leases.js").Listed["extent"]} extent */
+export function extentNote(extent) {
+  if (extent === "all") return undefined;
+  const rest =
+    extent === "some keys" &&
+    "Only some of those keys were searched. A key's page links to its lease.";
+  return notice("info", "These are found among the keys that you may read", rest);
 }
 
 /** @param {Api.Base64} key */
@@ -85,17 +106,20 @@ export function leasesPage({ query, signal }) {
     signal,
     () => POLL_MS,
     async () => {
-      const ids = await leaseIds(signal);
+      const { ids, extent } = await leaseIds(signal);
       if (ids.length === 0) {
-        return card(
-          "",
-          "",
-          state("clock", "No leases", [
-            "A lease deletes its keys unless it is renewed. Try ",
-            code("instarctl lease grant 60"),
-            ".",
-          ]),
-        );
+        return [
+          extentNote(extent),
+          card(
+            "",
+            "",
+            state("clock", "No leases", [
+              "A lease deletes its keys unless it is renewed. Try ",
+              code("instarctl lease grant 60"),
+              ".",
+            ]),
+          ),
+        ];
       }
       const pages = Math.ceil(ids.length / PAGE_LEASES);
       const page = Math.min(pages, Math.max(1, parseInt(query.get("page") ?? "") || 1));
@@ -112,11 +136,8 @@ export function leasesPage({ query, signal }) {
         turn("Previous", page - 1),
         turn("Next", page + 1),
       ];
-      return card(
-        counted(ids.length, "lease"),
-        paging,
-        table("Leases", COLUMNS, leases.map(leaseRow)),
-      );
+      const list = table("Leases", COLUMNS, leases.map(leaseRow));
+      return [extentNote(extent), card(counted(ids.length, "lease"), paging, list)];
     },
   );
   return [
@@ -140,7 +161,10 @@ export function leasePage({ query, signal }) {
     () => POLL_MS,
     async () => {
       const lease = digits
-        ? await getLease(sign + String(BigInt(`0x${digits}`)), signal)
+        ? await getLease(
+            String(BigInt.asIntN(64, BigInt(`0x${digits}`) * (sign ? -1n : 1n))),
+            signal,
+          )
         : undefined;
       if (!lease || lease.TTL === "-1") return gone();
       const { ID, keys = [], isHidden } = lease;

@@ -26,7 +26,7 @@ import {
   state,
   table,
 } from "../../ui/parts.js";
-import { leaseLink, timeLeft } from "./leases.js";
+import { extentNote, leaseLink, timeLeft } from "./leases.js";
 
 /** @import { Visit } from "../../lib/route.js" @import { Column } from "../../ui/parts.js" */
 
@@ -43,10 +43,13 @@ function lockName(key, lease) {
   return lease && key.endsWith(suffix) ? key.slice(0, -suffix.length) : undefined;
 }
 
-/** @param {Bytes} name @param {Api.Lease[]} known @param {AbortSignal} signal */
+/**
+ * Returns `null` if nobody holds the lock.
+ * @param {Bytes} name @param {Api.Lease[]} known @param {AbortSignal} signal
+ */
 async function queue(name, known, signal) {
   const request = { ...prefixRange(`${name}/`), limit: SHOWN.participants };
-  const keys = (await unlessDenied(countKeys(`${name}/`)))?.keys ?? 0;
+  const { keys } = await countKeys(`${name}/`);
   if (keys > SORTED_KEYS)
     return notice(
       "info",
@@ -58,8 +61,8 @@ async function queue(name, known, signal) {
     { ...request, sort_target: "CREATE", sort_order: "ASCEND" },
     { signal },
   );
-  const { kvs = [], count: all } = (await unlessDenied(sorted)) ?? {};
-  if (!kvs.some((kv) => lockName(decode(kv.key), kv.lease) === name)) return undefined;
+  const { kvs = [], count: all } = await sorted;
+  if (!kvs.some((kv) => lockName(decode(kv.key), kv.lease) === name)) return null;
   const unknown = kvs.flatMap(({ lease }) =>
     lease && !known.some(({ ID }) => ID === lease) ? [lease] : [],
   );
@@ -95,6 +98,22 @@ async function queue(name, known, signal) {
   return card(code(label(name)), about, table(label(name), columns, rows));
 }
 
+/** @param {string} title */
+function none(title) {
+  const [lock, elect] = [code("instarctl lock NAME"), code("instarctl elect NAME PROPOSAL")];
+  return card("", "", state("lock", title, ["Try ", lock, " or ", elect, "."]));
+}
+
+/**
+ * Clients differ in whether a slash at the end is part of the name, so both are looked up.
+ * @param {Bytes} name @param {AbortSignal} signal
+ */
+async function named(name, signal) {
+  const other = name.endsWith("/") ? name.slice(0, -1) : `${name}/`;
+  const found = await queue(name, [], signal);
+  return found ?? (await unlessDenied(queue(other, [], signal))) ?? none("Nobody holds it");
+}
+
 /** @param {Bytes} name */
 function lookUp(name) {
   const typed = input({
@@ -105,7 +124,7 @@ function lookUp(name) {
   });
   const onsubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
-    go(href("locks", { name: label(fromLabel(typed.value).replace(/\/$/, "")) }));
+    go(href("locks", { name: label(fromLabel(typed.value)) || undefined }));
   };
   return h("form", { role: "search", class: "find", onsubmit }, icon("search"), typed);
 }
@@ -118,27 +137,27 @@ export function locksPage(visit) {
     signal,
     () => Math.max(POLL_MS.least, searched * POLL_MS.perLease),
     async () => {
-      const ids = wanted === "" ? await leaseIds(signal) : [];
+      if (wanted !== "") return named(wanted, signal);
+      const { ids, extent } = await leaseIds(signal);
       searched = Math.min(ids.length, SEARCHED_LEASES);
       const leases = await getLeases(ids.slice(0, searched), signal);
       const found = leases.flatMap(({ ID, keys = [] }) =>
         keys.flatMap((key) => lockName(decode(key), ID) ?? []),
       );
-      const names = wanted === "" ? [...new Set(found)].sort() : [wanted];
+      const names = [...new Set(found)].sort();
+      /** @type {(HTMLElement | null)[]} */
       const cards = [];
-      for (const name of names.slice(0, SHOWN.names)) cards.push(await queue(name, leases, signal));
-      const extent = `Showing up to ${SHOWN.names} from ${count(searched)} of ${counted(ids.length, "lease")}`;
+      for (const name of names.slice(0, SHOWN.names)) {
+        const shown = await unlessDenied(queue(name, leases, signal));
+        const denied = notice("info", `You may not read all keys of ${label(name)}`);
+        cards.push(shown === undefined ? denied : shown);
+      }
+      const part = `Showing up to ${SHOWN.names} from ${count(searched)} of ${counted(ids.length, "lease")}`;
       const partial =
         (searched < ids.length || names.length > SHOWN.names) &&
-        notice("info", extent, "Look up any other by its name.");
-      const none = state("lock", wanted === "" ? "No locks or elections" : "Nobody holds it", [
-        "Try ",
-        code("instarctl lock NAME"),
-        " or ",
-        code("instarctl elect NAME PROPOSAL"),
-        ".",
-      ]);
-      return [partial, cards.some(Boolean) ? cards : card("", "", none)];
+        notice("info", part, "Look up any other by its name.");
+      const shown = cards.some(Boolean) ? cards : none("No locks or elections");
+      return [extentNote(extent), partial, shown];
     },
   );
   return [

@@ -1,7 +1,7 @@
 // Draws where a state machine is in its life cycle, and how ready each voter is to run it.
 
 import { count, counted, latency } from "../../lib/format.js";
-import { memberName } from "../../state/cluster.js";
+import { memberName, unreachable } from "../../state/cluster.js";
 import { h } from "../../ui/dom.js";
 import { icon } from "../../ui/icons.js";
 
@@ -21,6 +21,15 @@ const STEPS = [
 
 /** @param {Api.Component} component */
 export const titleOf = ({ name = "New upload", version = "" }) => `${name} ${version}`.trim();
+
+/**
+ * The voters that have not prepared a state machine because they do not respond.
+ * @param {Api.Component} component
+ */
+export const absentVoters = ({ voters = [] }) =>
+  unreachable()
+    .map(({ member }) => member.ID)
+    .filter((id) => voters.some(({ member_id, ready }) => member_id === id && !ready));
 
 /** @param {Api.Machines} machines @param {Api.Component} component @returns {Stage} */
 export function stageOf(machines, { digest, received_bytes, size_bytes, voters = [], obstacle }) {
@@ -61,6 +70,7 @@ function dryRunState({ status, detail, rows_read, rows, puts, transactions, dele
 /** @param {Api.Readiness} voter @param {boolean} isActive */
 function voterState({ ready, refusal, rehearsal, dry_run }, isActive) {
   if (refusal) return ["bad", refusal];
+  if (dry_run?.status === "FAILED") return ["bad", `The dry run has failed: ${dry_run.detail}`];
   if (isActive) return ready ? ["good", "Running"] : ["bad", "Not running"];
   if (!ready) return ["warn", "Not ready yet"];
   if (dry_run?.status) return dryRunState(dry_run);
@@ -72,15 +82,15 @@ function voterState({ ready, refusal, rehearsal, dry_run }, isActive) {
 }
 
 /** @param {Api.Component} component @param {Stage} stage */
-export function readiness({ voters = [] }, stage) {
+export function readiness(component, stage) {
+  const { voters = [] } = component;
   const named = voters.map((voter) => ({ voter, name: memberName(voter.member_id) }));
   const items = named
     .sort((a, b) => a.name.localeCompare(b.name))
     .map(({ voter, name }) => {
-      const [tone, text] = voterState(
-        voter,
-        ["probation", "migrating", "finalised"].includes(stage),
-      );
+      const [tone, text] = absentVoters(component).includes(voter.member_id)
+        ? ["bad", "Does not respond"]
+        : voterState(voter, ["probation", "migrating", "finalised"].includes(stage));
       return h(
         "li",
         "",

@@ -2,7 +2,8 @@
 
 import { LONG, call, chunks } from "../../api/client.js";
 import { digestName, fromFile } from "../../lib/bytes.js";
-import { count, size } from "../../lib/format.js";
+import { count, hexId, size } from "../../lib/format.js";
+import { memberName } from "../../state/cluster.js";
 import { mayAdminister, session } from "../../state/session.js";
 import { CHARTS, charts } from "../../ui/chart.js";
 import { h } from "../../ui/dom.js";
@@ -10,7 +11,7 @@ import { button, live, toast } from "../../ui/feedback.js";
 import { ask, chosenFile, confirmDanger, field, input } from "../../ui/form.js";
 import { icon } from "../../ui/icons.js";
 import { badge, card, code, heading, notice, rootOnly } from "../../ui/parts.js";
-import { lifeCycle, readiness, stageOf, titleOf } from "./life-cycle.js";
+import { absentVoters, lifeCycle, readiness, stageOf, titleOf } from "./life-cycle.js";
 import { shadowRun } from "./shadow.js";
 
 /**
@@ -56,6 +57,15 @@ function upload() {
   );
 }
 
+/** @param {Api.Machines} machines @param {Api.Base64 | undefined} digest */
+const titleIn = ({ components = [] }, digest) =>
+  titleOf(
+    components.find((it) => it.digest === digest) ?? {
+      digest: "",
+      name: "the built-in state machine",
+    },
+  );
+
 /**
  * Every change names the active state machine that the user saw, so it fails if that was replaced.
  */
@@ -63,23 +73,32 @@ const CHANGES = {
   /** @param {Api.Machines} machines @param {Api.Component} component */
   activate({ active, components = [] }, component) {
     const own = components.find((it) => it.digest === active && it.library && !component.library);
+    const absent = absentVoters(component);
     const text = h(
       "p",
       "",
       "All members switch at the same log index, and clients stay connected. You can roll back until you finalise.",
       own && h("strong", "", ` This drops the rules of your own ${titleOf(own)}.`),
+      absent.length > 0 &&
+        h(
+          "strong",
+          "",
+          ` ${absent.map(memberName).join(" and ")} has not tried it, and must run it to serve again.`,
+        ),
     );
     return ask({ title: `Activate ${titleOf(component)}`, verb: "Activate" }, text, async () => {
-      await call("Machine/Activate", { digest: component.digest, expected_active: active }, LONG);
+      const request = { digest: component.digest, without_members: absent.map((id) => hexId(id)) };
+      await call("Machine/Activate", { ...request, expected_active: active }, LONG);
       toast(`${titleOf(component)} is active.`);
     });
   },
   /** @param {Api.Machines} machines */
-  rollBack({ active }) {
+  rollBack(machines) {
+    const { active, previous } = machines;
     const text = h(
       "p",
       "",
-      "The previous state machine takes over. Writes made since the activation are kept.",
+      `${titleIn(machines, previous)} takes over from ${titleIn(machines, active)}. Writes made since the activation are kept.`,
     );
     return ask({ title: "Roll back", verb: "Roll back" }, text, async () => {
       await call("Machine/Rollback", { expected_active: active }, LONG);
@@ -87,9 +106,9 @@ const CHANGES = {
     });
   },
   /** @param {Api.Machines} machines */
-  finalise({ active }) {
-    const text =
-      "The rows are migrated to this state machine's schema. You can no longer roll back.";
+  finalise(machines) {
+    const { active, previous } = machines;
+    const text = `The rows are migrated to the schema of ${titleIn(machines, active)}. You can no longer roll back to ${titleIn(machines, previous)}.`;
     return confirmDanger("Finalise", "Finalise", text, async () => {
       await call("Machine/Finalise", { expected_active: active }, LONG);
       toast("Finalised.");
@@ -163,10 +182,21 @@ export function machinesPage({ signal }) {
   /** @param {Api.Machines} machines @param {Api.Component} component */
   const machineCard = (machines, component) => {
     const [stage, { digest }] = [stageOf(machines, component), component];
+    const absent = absentVoters(component);
+    const without_members = absent.map((id) => hexId(id));
+    const isPending = stage === "uploaded" && !component.obstacle;
+    const waitsOnlyForAbsent = component.voters?.every(
+      (it) => it.ready || absent.includes(it.member_id),
+    );
     const actions = [
-      stage === "uploaded" &&
-        !component.obstacle &&
-        step("Prepare", () => call("Machine/Prepare", { digest }, LONG)),
+      isPending &&
+        !waitsOnlyForAbsent &&
+        step("Prepare", () => call("Machine/Prepare", { digest, without_members }, LONG)),
+      isPending &&
+        waitsOnlyForAbsent &&
+        step(`Activate without ${absent.map(memberName).join(" and ")}`, () =>
+          CHANGES.activate(machines, component),
+        ),
       stage === "ready" && step("Shadow run", () => shadowRun(component, report, signal)),
       stage === "ready" && step("Activate", () => CHANGES.activate(machines, component), "primary"),
       stage === "probation" && step("Roll back", () => CHANGES.rollBack(machines)),

@@ -3,9 +3,10 @@
 import { stream } from "../../api/client.js";
 import { messageOf } from "../../api/error.js";
 import { fromText } from "../../lib/bytes.js";
-import { count, counted, latency, sentence } from "../../lib/format.js";
+import { count, counted, latency } from "../../lib/format.js";
+import { sentence } from "../../lib/messages.js";
 import { fill, h, patch } from "../../ui/dom.js";
-import { button, isAbort } from "../../ui/feedback.js";
+import { button, isAbort, report } from "../../ui/feedback.js";
 import { ask, field, input } from "../../ui/form.js";
 import { bar, card, code, facts, notice } from "../../ui/parts.js";
 import { diffView } from "../../ui/value.js";
@@ -69,7 +70,10 @@ async function differenceView({
  */
 async function run(component, duration_ms, into, left) {
   const [stopped, title] = [new AbortController(), `Shadow run of ${titleOf(component)}`];
+  /** @type {Api.ShadowReport} */
+  let latest = {};
   const showProgress = (/** @type {Api.ShadowReport} */ report) => {
+    latest = report;
     const progress = h("div", "body", bar("Time elapsed", sum(report.elapsed_ms), duration_ms));
     patch(
       into,
@@ -83,39 +87,27 @@ async function run(component, duration_ms, into, left) {
   };
   showProgress({});
   into.scrollIntoView({ block: "nearest" });
+  into.ariaBusy = "true";
   try {
     const signal = AbortSignal.any([left, stopped.signal]);
-    for await (const report of stream(
-      "Machine/Shadow",
-      { digest: component.digest, duration_ms },
-      signal,
-    )) {
-      showProgress(report);
-      if (!report.finished) continue;
-      const views = [];
-      for (const difference of report.differences ?? [])
-        views.push(await differenceView(difference));
-      return fill(
-        into,
-        card(
-          title,
-          "",
-          figures(report),
-          h("div", { class: "body", role: "status" }, verdict(report), views),
-        ),
-      );
-    }
-    throw new Error("The member ended it without a report. Run it again.");
+    const request = { digest: component.digest, duration_ms };
+    for await (const report of stream("Machine/Shadow", request, signal)) showProgress(report);
+    if (!latest.finished) throw new Error("The member ended it without a report. Run it again.");
   } catch (error) {
-    fill(
-      into,
-      !isAbort(error) && notice("bad", "The shadow run failed", sentence(messageOf(error))),
-    );
+    if (!isAbort(error)) latest.aborted = sentence(messageOf(error));
   }
+  into.ariaBusy = null;
+  const views = [];
+  for (const difference of latest.differences ?? []) views.push(await differenceView(difference));
+  const early =
+    stopped.signal.aborted && h("p", "hint", "You stopped the run. These are its results so far.");
+  const body = h("div", { class: "body", role: "status" }, early, verdict(latest), views);
+  fill(into, card(title, "", figures(latest), body));
 }
 
 /** @param {Api.Component} component @param {HTMLElement} into @param {AbortSignal} signal */
 export async function shadowRun(component, into, signal) {
+  if (into.ariaBusy) throw new Error("A shadow run is in progress. Wait for it, or stop it.");
   const seconds = input({ type: "number", min: 1, required: true, value: DEFAULT_SECONDS });
   const fields = field(
     "Seconds",
@@ -125,6 +117,6 @@ export async function shadowRun(component, into, signal) {
   if (
     await ask({ title: `Shadow run of ${titleOf(component)}`, verb: "Start" }, fields, () => {})
   ) {
-    void run(component, seconds.valueAsNumber * 1000, into, signal);
+    void run(component, seconds.valueAsNumber * 1000, into, signal).catch(report);
   }
 }

@@ -1,6 +1,6 @@
 // Follows a module's log on this member.
 
-import { stream } from "../../api/client.js";
+import { follow } from "../../api/client.js";
 import { isOutage } from "../../api/error.js";
 import { count, counted } from "../../lib/format.js";
 import { sleep } from "../../lib/time.js";
@@ -35,7 +35,7 @@ function append(log, lines) {
 export function logsView(name, signal) {
   const log = h("div", { "class": "log", "role": "log", "tabindex": 0, "aria-label": "Log lines" });
   const [status, ending] = [h("span"), h("div")];
-  const follow = async () => {
+  const show = async () => {
     while (!signal.aborted) {
       fill(status, badge("good", "Following"));
       // A new stream starts with the buffered lines again.
@@ -45,7 +45,7 @@ export function logsView(name, signal) {
         state("file", "No log lines yet", "Lines appear here as the module writes them."),
       );
       try {
-        for await (const { lines = [], dropped } of stream(
+        for await (const { lines = [], dropped } of follow(
           "Module/Logs",
           { name, follow: true, tail: KEPT_LINES },
           signal,
@@ -63,6 +63,6 @@ export function logsView(name, signal) {
       await sleep(RETRY_MS, signal);
     }
   };
-  void follow();
+  void show();
   return card("Log on this member", status, log, ending);
 }

@@ -3,11 +3,12 @@
 import { LONG, call } from "../../api/client.js";
 import { digestName } from "../../lib/bytes.js";
 import { count, counted, latency, size } from "../../lib/format.js";
+import { sentence } from "../../lib/messages.js";
 import { go, href } from "../../lib/route.js";
 import { mayAdminister, session } from "../../state/session.js";
 import { h } from "../../ui/dom.js";
-import { button, live, loaded, toast } from "../../ui/feedback.js";
-import { confirmDanger, form, submit } from "../../ui/form.js";
+import { button, live, toast } from "../../ui/feedback.js";
+import { ask, confirmDanger } from "../../ui/form.js";
 import {
   card,
   code,
@@ -22,10 +23,10 @@ import {
   tabs,
 } from "../../ui/parts.js";
 import { logsView } from "./logs.js";
-import { grantList, statusBadge } from "./parts.js";
+import { componentOf, find, grantList, lacksGrants, missing, statusBadge } from "./parts.js";
 import { procedureView } from "./procedure.js";
 import { rowsView } from "./rows.js";
-import { activationForm } from "./settings.js";
+import { settingsView } from "./settings.js";
 
 /**
  * @import { Visit } from "../../lib/route.js"
@@ -43,18 +44,43 @@ const COLUMNS = [
   ["Fuel per run", "number wide"],
 ];
 
-const missing = () =>
-  card("", "", state("module", "The module is not installed", link("#/modules", "All modules")));
-
-/** @param {string} name @param {AbortSignal} signal */
-async function find(name, signal) {
-  const { modules = [], components = [] } = await call("Module/List", {}, { signal });
-  const module = modules.find((it) => it.name === name);
-  return { module, component: components.find((it) => it.digest === module?.digest) };
+/** @param {Api.Module} module */
+function remove({ name, usage }) {
+  const { private_rows = 0, timers = 0, private_bytes } = usage?.contents ?? {};
+  const data = `${counted(private_rows, "private row")} and ${counted(timers, "timer")}, ${size(private_bytes)}`;
+  const text = [
+    "Deletes the module with its settings and all that it has stored, such as a queue's jobs",
+    usage?.contents && [": ", h("strong", "", data)],
+    ". Keys that it wrote remain.",
+  ];
+  return confirmDanger(`Remove ${name}`, "Remove", text, async () => {
+    await call("Module/Remove", { name }, LONG);
+    toast(`${name} is removed.`);
+  });
 }
 
-/** @param {Api.Module} module @param {() => unknown} refresh */
-function actions({ name, digest, enabled }, refresh) {
+/** @param {Api.Modules} listed @param {Api.Module} module */
+function rollBack(listed, { name, rollback }) {
+  const { digest = "", has_migrated } = rollback ?? {};
+  const version = componentOf(listed, digest)?.version ?? "";
+  const text = [
+    h(
+      "p",
+      "",
+      `Activates version ${version} again, with the grants and settings that it had. Private rows stay as they are.`,
+    ),
+    h("p", "hint", code(digestName(digest))),
+    has_migrated && notice("warn", "The current version may have converted the rows"),
+  ];
+  return ask({ title: `Roll back ${name}`, verb: "Roll back" }, text, async () => {
+    await call("Module/Rollback", { name, expected_previous: digest }, LONG);
+    toast(`${name} is rolled back.`);
+  });
+}
+
+/** @param {Api.Modules} listed @param {Api.Module} module @param {() => unknown} refresh */
+function actions(listed, module, refresh) {
+  const { name, digest, enabled, settings_version: expected_settings_version = "" } = module;
   const disable = () =>
     confirmDanger(
       `Disable ${name}`,
@@ -62,21 +88,27 @@ function actions({ name, digest, enabled }, refresh) {
       "Requests bypass it, and calls fail. Its data is kept.",
       () => call("Module/Disable", { name }),
     );
-  const remove = () =>
-    confirmDanger(
-      `Remove ${name}`,
-      "Remove",
-      "Deletes the module with its private rows. Keys that it wrote remain.",
-      () => call("Module/Remove", { name }, LONG),
-    );
-  if (enabled) return button("Disable", () => disable().then(refresh), "small risky");
+  const activate = () =>
+    call("Module/Activate", { name, digest, expected_settings_version }, LONG).then(refresh);
   return [
-    button("Remove", async () => (await remove()) && go("#/modules"), "small risky"),
-    button(
-      "Enable",
-      () => call("Module/Activate", { name, digest }, LONG).then(refresh),
-      "small primary",
-    ),
+    module.rollback && button("Roll back", () => rollBack(listed, module).then(refresh), "small"),
+    enabled && module.activation_failure && button("Try again", activate, "small"),
+    enabled && button("Disable", () => disable().then(refresh), "small risky"),
+    !enabled &&
+      button("Remove", async () => (await remove(module)) && go("#/modules"), "small risky"),
+    !enabled && button("Enable", activate, "small primary"),
+  ];
+}
+
+/** Why an enabled module may not do what its operator expects. @param {Api.Module} module */
+function limitations(module) {
+  const { activation_failure: failure, settings } = module;
+  return [
+    failure && notice("bad", "Its activation has stopped", sentence(failure)),
+    lacksGrants(module) &&
+      notice("warn", "It has no grant", "It sees no key, so it checks and records no write."),
+    settings?.warn_only &&
+      notice("warn", "It rejects nothing", "It only logs the requests that it would reject."),
   ];
 }
 
@@ -121,11 +153,12 @@ function overview(name, signal) {
     signal,
     () => POLL_MS,
     async () => {
-      const [{ module, component }, { works = [] }] = await Promise.all([
+      const [{ module, listed }, { works = [] }] = await Promise.all([
         find(name, signal),
         call("Module/Statistics", {}, { signal }),
       ]);
       if (!module) return missing();
+      const component = componentOf(listed, module.digest);
       const about = facts([
         ["Version", component?.version],
         ["Size", size(component?.size_bytes)],
@@ -137,12 +170,13 @@ function overview(name, signal) {
         ? `${counted(module.failures, "failure")} in a row`
         : "Last failure";
       return [
+        module.enabled && limitations(module),
         missedReactions(module, view.refresh),
         module.last_failure &&
           notice(module.failures ? "bad" : "info", failures, module.last_failure),
         card(
           ["Status ", statusBadge(module)],
-          mayAdminister() && !module.removing && actions(module, view.refresh),
+          mayAdminister() && !module.removing && actions(listed, module, view.refresh),
           about,
         ),
         cost(works.filter((work) => work.name === name)),
@@ -152,35 +186,10 @@ function overview(name, signal) {
   return view.element;
 }
 
-/** @param {string} name @param {AbortSignal} signal */
-function settings(name, signal) {
-  return loaded(signal, async () => {
-    const { module } = await find(name, signal);
-    if (!module) return missing();
-    const { fields, read } = activationForm(name, module);
-    const save = async () => {
-      const changes = read();
-      // Only an activation can change these two, and it would enable the module.
-      if (changes.grants || changes.failure_policy) {
-        const now = (await find(name, signal)).module;
-        if (!now?.enabled)
-          throw new Error("Enable the module before you change its grants or failure policy.");
-        await call("Module/Activate", { name, digest: now.digest, ...changes }, LONG);
-      } else if (changes.settings) {
-        await call("Module/Configure", { name, settings: changes.settings }, LONG);
-      }
-      toast("The settings are saved.");
-      go();
-    };
-    const editable = h("fieldset", { class: "stack", disabled: !mayAdminister() }, fields);
-    return card("", "", form(editable, mayAdminister() && submit("Save"), save));
-  });
-}
-
 /** @type {[id: string, name: string, view: (name: string, signal: AbortSignal) => Child][]} */
 const VIEWS = [
   ["", "Overview", overview],
-  ["settings", "Settings", settings],
+  ["settings", "Settings", settingsView],
   ["call", "Call and query", procedureView],
   ["rows", "Private data", rowsView],
   ["logs", "Logs", logsView],
@@ -192,7 +201,11 @@ export function modulePage({ query, signal }) {
   const views = VIEWS.filter(([id]) => session.isRoot || id === "call");
   const [shown, , view] = views.find(([id]) => id === query.get("view")) ?? views[0];
   const links = tabs(
-    views.map(([id, text]) => [text, href("modules/module", { name, view: id }), id === shown]),
+    views.map(([id, text]) => [
+      text,
+      href("modules/module", { name, view: id || undefined }),
+      id === shown,
+    ]),
   );
   return [
     heading(name, link("#/modules", "All modules")),

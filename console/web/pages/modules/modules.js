@@ -1,23 +1,21 @@
 // The installed modules with their cost, and installation from the standard library or a file.
 
-import { LONG, call, chunks, download } from "../../api/client.js";
-import { fromFile } from "../../lib/bytes.js";
-import { count, latency } from "../../lib/format.js";
+import { call } from "../../api/client.js";
+import { digestName } from "../../lib/bytes.js";
+import { count, latency, size } from "../../lib/format.js";
 import { go, href } from "../../lib/route.js";
-import { sleep } from "../../lib/time.js";
 import { mayAdminister, session } from "../../state/session.js";
 import { h } from "../../ui/dom.js";
-import { button, live, toast } from "../../ui/feedback.js";
-import { ask, chosenFile, field, form, input, submit } from "../../ui/form.js";
+import { button, live } from "../../ui/feedback.js";
+import { confirmDanger, field, form, input, submit } from "../../ui/form.js";
 import { icon } from "../../ui/icons.js";
-import { badge, card, heading, link, row, state, table } from "../../ui/parts.js";
+import { badge, card, code, heading, link, row, state, table } from "../../ui/parts.js";
+import { installOwn, installStandard } from "./install.js";
 import { grantList, statusBadge, total } from "./parts.js";
-import { activationForm } from "./settings.js";
 
 /** @import { Visit } from "../../lib/route.js" @import { Column } from "../../ui/parts.js" */
 
 const POLL_MS = 2000;
-const COMPILE_POLL_MS = 250;
 const LEAD = "Modules validate writes, react to them and serve calls, inside the transaction.";
 /** @type {Column[]} */
 const COLUMNS = [
@@ -28,63 +26,8 @@ const COLUMNS = [
   ["Failures", "number"],
   ["Time", "number wide"],
 ];
-
-/**
- * Uploads a component, and waits until a voter has compiled it. Only then is its name known.
- * @param {Blob} file @param {AbortSignal} signal
- */
-async function put(file, signal) {
-  const { digest } = await call("Module/Put", chunks(await fromFile(file)), LONG);
-  for (;;) {
-    const { components = [], modules = [] } = await call("Module/List", {}, { signal });
-    const component = components.find((it) => it.digest === digest);
-    if (!component) throw new Error("The upload was replaced by a later one. Upload it again.");
-    const { name, refusal } = component;
-    if (refusal) throw new Error(refusal);
-    if (name) return { name, digest, module: modules.find((module) => module.name === name) };
-    await sleep(COMPILE_POLL_MS, signal);
-  }
-}
-
-/**
- * @param {string} name @param {Api.Module | undefined} module Its installed version.
- * @param {(signal: AbortSignal) => Promise<{ digest: Api.Base64 }>} uploaded
- */
-async function activate(name, module, uploaded) {
-  const { fields, read } = activationForm(name, module);
-  const waiting = h("p", { class: "hint", role: "status" });
-  const isDone = await ask(
-    { title: `Install ${name}`, verb: "Install", isWide: true },
-    [fields, waiting],
-    async (signal) => {
-      const activation = read();
-      waiting.textContent = "Every voter compiles the module. That can take a minute.";
-      try {
-        await call(
-          "Module/Activate",
-          { name, digest: (await uploaded(signal)).digest, ...activation },
-          LONG,
-        );
-      } finally {
-        waiting.textContent = "";
-      }
-      toast(`${name} is active.`);
-    },
-  );
-  if (isDone) go(href("modules/module", { name }));
-}
-
-async function uploadOwn() {
-  const picker = input({ type: "file", required: true, accept: ".wasm" });
-  /** @type {Awaited<ReturnType<typeof put>>[]} */
-  const uploads = [];
-  const fields = field("Component", picker, "The .wasm file that instarctl module build writes.");
-  await ask({ title: "Upload a module", verb: "Upload" }, fields, async (signal) =>
-    uploads.push(await put(chosenFile(picker), signal)),
-  );
-  for (const upload of uploads)
-    await activate(upload.name, upload.module, () => Promise.resolve(upload));
-}
+/** @type {Column[]} */
+const UPLOAD_COLUMNS = ["Upload", ["Size", "number wide"], ["Actions", "controls"]];
 
 /** @param {Api.Modules} installed @param {Api.ModuleWork[]} works */
 function installedCard({ modules = [], components = [] }, works) {
@@ -110,13 +53,36 @@ function installedCard({ modules = [], components = [] }, works) {
   return card("Installed", "", rows.length > 0 ? table("Installed modules", COLUMNS, rows) : none);
 }
 
+/**
+ * The components that no module uses, or would use after a rollback.
+ * @param {Api.Modules} listed @param {() => unknown} refresh
+ */
+function uploadsCard({ modules = [], components = [] }, refresh) {
+  const used = modules.flatMap(({ digest, previous }) => [digest, previous]);
+  const rows = components
+    .filter(({ digest }) => !used.includes(digest))
+    .map(({ digest, name, version = "", size_bytes, refusal }) => {
+      const title = name ? `${name} ${version}` : "Not compiled";
+      const remove = () =>
+        confirmDanger("Remove the upload", "Remove", "No installed module changes.", () =>
+          call("Module/Discard", { digest }),
+        ).then(refresh);
+      return row(UPLOAD_COLUMNS, digest, [
+        [h("strong", "", title), h("div", "hint", refusal ?? code(digestName(digest)))],
+        size(size_bytes),
+        mayAdminister() && button("Remove", remove, "small risky", `Remove the upload ${title}`),
+      ]);
+    });
+  return (
+    rows.length > 0 &&
+    card("Uploaded, and not installed", "", table("Uploads", UPLOAD_COLUMNS, rows))
+  );
+}
+
 /** @param {{ name: string, summary: string }[]} library @param {Api.Module[]} modules */
 function libraryCard(library, modules) {
   const items = library.map(({ name, summary }) => {
-    const install = () =>
-      activate(name, undefined, async (signal) =>
-        put(await download(`library/${name}.wasm`), signal),
-      );
+    const install = () => installStandard(name);
     const isInstalled = modules.some((module) => module.name === name);
     const action = isInstalled
       ? badge("good", "Installed")
@@ -153,12 +119,13 @@ export function modulesPage({ signal }) {
       ]);
       return [
         installedCard(installed, works),
+        uploadsCard(installed, view.refresh),
         libraryCard(library.modules, installed.modules ?? []),
       ];
     },
   );
   return [
-    heading("Modules", LEAD, mayAdminister() && button([icon("upload"), "Upload"], uploadOwn)),
+    heading("Modules", LEAD, mayAdminister() && button([icon("upload"), "Upload"], installOwn)),
     view.element,
   ];
 }

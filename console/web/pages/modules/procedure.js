@@ -1,6 +1,7 @@
 // Lists a module's procedures, calls, queries or watches one, and shows the result.
 
-import { call } from "../../api/client.js";
+import { LONG, call } from "../../api/client.js";
+import { messageOf } from "../../api/error.js";
 import { watch } from "../../api/watch.js";
 import { decode, encode, fromText, text } from "../../lib/bytes.js";
 import { count } from "../../lib/format.js";
@@ -24,16 +25,25 @@ const DESCRIBE = "instar.describe";
 const COLUMNS = ["Name", "Kind", "Purpose"];
 
 /**
+ * Returns nothing if the module has no list, or the user may not read it.
  * @param {string} name @param {AbortSignal} signal
- * @param {(chosen: Api.Described) => void} choose
  */
-async function procedureList(name, signal, choose) {
+export async function procedures(name, signal) {
   const request = { name, procedure: DESCRIBE, argument: "" };
-  const { result } = await call("Module/Query", request, { signal });
-  /** @type {unknown} */
-  const parsed = JSON.parse(text(decode(result)) ?? "");
-  const response = /** @type {Record<string, { procedures: Api.Described[] }>} */ (parsed);
-  const rows = response[DESCRIBE].procedures.map((it) => {
+  try {
+    const { result } = await call("Module/Query", request, { signal });
+    /** @type {unknown} */
+    const parsed = JSON.parse(text(decode(result)) ?? "");
+    return /** @type {Record<string, { procedures: Api.Described[] }>} */ (parsed)[DESCRIBE]
+      .procedures;
+  } catch {
+    return undefined;
+  }
+}
+
+/** @param {Api.Described[]} described @param {(chosen: Api.Described) => void} choose */
+function procedureList(described, choose) {
+  const rows = described.map((it) => {
     const cells = [button(`${it.name}`, () => choose(it), "small"), `${it.kind}`];
     return row(COLUMNS, `${it.kind} ${it.name}`, [...cells, `${it.summary ?? ""}`]);
   });
@@ -45,19 +55,19 @@ async function procedureList(name, signal, choose) {
  * @param {HTMLElement} output @param {string} key @param {AbortSignal} signal
  */
 async function showLive(output, key, signal) {
-  let reason = "The member has closed the watch.";
+  const status = muted();
   try {
-    for await (const { events = [] } of watch({ key: encode(fromText(key)) }, signal)) {
-      const result = events.at(-1)?.kv;
+    for await (const response of watch({ key: encode(fromText(key)) }, signal, false)) {
+      const result = response?.events?.at(-1)?.kv;
+      if (!response) fill(status, "Connecting");
       if (!result) continue;
       const value = await valueView(decode(result.value));
-      const revision = muted(`Live, at revision ${count(result.mod_revision)}`);
-      if (!signal.aborted) fill(output, card("Result", revision, value));
+      fill(status, `Live, at revision ${count(result.mod_revision)}`);
+      if (!signal.aborted) fill(output, card("Result", status, value));
     }
   } catch (error) {
-    reason = error instanceof Error ? error.message : String(error);
+    if (!signal.aborted) fill(output, notice("bad", "The live query has ended", messageOf(error)));
   }
-  if (!signal.aborted) fill(output, notice("bad", "The live query has ended", reason));
 }
 
 /**
@@ -90,23 +100,29 @@ export function procedureView(name, signal) {
       result,
       revision,
       next_page_token: page_token,
-    } = await call(method, request, { signal });
+    } = await call(method, request, { ...LONG, signal });
     const next =
       page_token && button("Next page", () => run(method, { ...request, page_token }), "small");
     fill(
       output,
-      card("Result", [muted(`Revision ${count(revision)}`), next], await valueView(decode(result))),
+      card(
+        `Result of ${request.procedure}`,
+        [muted(`Revision ${count(revision)}`), next],
+        await valueView(decode(result)),
+      ),
     );
   };
   const mount = input({ class: "mono", placeholder: `/rpc/${name}/` });
   let watching = new AbortController();
+  watching.abort();
   const fields = [
     h("div", "row", field("Procedure", procedure), field("Kind", kind)),
     field("Argument", argument),
     !session.isRoot && field("Mount, for a live query", mount),
   ];
   const request = form(fields, submit("Run"), async () => {
-    fill(output);
+    // After a failed call, the earlier result stays. It may have the only copy of a token.
+    if (!watching.signal.aborted) fill(output);
     watching.abort();
     if (kind.value === "watch") {
       const current = (watching = new AbortController());
@@ -121,15 +137,22 @@ export function procedureView(name, signal) {
     });
   });
   const listed = h("div", "stack");
+  /** @param {Api.Described | undefined} chosen */
+  const adaptKind = (chosen) => {
+    if (chosen && mayWrite() && [chosen.kind, kind.value].includes("call"))
+      kind.value = chosen.kind;
+  };
   const choose = (/** @type {Api.Described} */ chosen) => {
     procedure.value = chosen.name;
-    if (mayWrite() && (chosen.kind === "call" || kind.value === "call")) kind.value = chosen.kind;
+    adaptKind(chosen);
     argument.focus();
   };
-  // The form works without the list, which a module need not have and a role may not read.
-  void procedureList(name, signal, choose).then(
-    (list) => fill(listed, list),
-    () => fill(listed, muted("The module's procedures cannot be listed.")),
-  );
+  // The form works without the list.
+  void procedures(name, signal).then((described) => {
+    if (!described) return fill(listed, muted("The module's procedures cannot be listed."));
+    procedure.oninput = () =>
+      adaptKind(described.find((it) => it.name === procedure.value.split("/")[0]));
+    fill(listed, procedureList(described, choose));
+  });
   return [card("", "", request), output, listed];
 }

@@ -1,149 +1,124 @@
-// The form for a module's grants, failure policy and settings, when it is installed and later.
+// The view in which a module's settings are edited. They are saved only if nobody else has changed
+// them since they were read, which the server checks.
 
-import { decode, encode, fromLabel, fromText, label, readable } from "../../lib/bytes.js";
-import { h } from "../../ui/dom.js";
-import { checkbox, field, input, select, textarea } from "../../ui/form.js";
-import { EXAMPLES } from "./parts.js";
+import { LONG, call } from "../../api/client.js";
+import { Code, hasCode } from "../../api/error.js";
+import { go } from "../../lib/route.js";
+import { mayAdminister } from "../../state/session.js";
+import { fill, h } from "../../ui/dom.js";
+import { draftStore } from "../../ui/drafts.js";
+import { button, loaded, toast } from "../../ui/feedback.js";
+import { ask, form, submit } from "../../ui/form.js";
+import { card, notice } from "../../ui/parts.js";
+import { diffView } from "../../ui/value.js";
+import { activationForm, settingsText } from "./fields.js";
+import { find, forForm, missing } from "./parts.js";
+import { procedures } from "./procedure.js";
 
-const MIB = 1 << 20;
-/** @type {[string, string][]} */
-const POLICIES = [
-  ["FAILURE_POLICY_REJECT", "Reject the request"],
-  ["FAILURE_POLICY_IGNORE", "Go on without the module"],
-  ["FAILURE_POLICY_DISABLE", "Reject, and disable it after repeated failures"],
-];
+/** @typedef {ReturnType<typeof activationForm> & { base: Api.Module }} Draft */
 
-/** @param {HTMLTextAreaElement} area */
-const lines = (area) => area.value.split("\n").filter((line) => line.trim() !== "");
+/** @type {Map<string, Draft>} By the module's name. */
+const drafts = draftStore();
 
 /**
- * As `--allow-role`: the last colon separates the role from its procedures.
- * @param {string} line
+ * Resolves with whether the changes were saved.
+ * @param {Api.Module} seen @param {Api.Activation} changes
  */
-function parseRole(line) {
-  const [, role, list = "*"] = /^(.*?)(?::([^:]*))?$/.exec(line.trim()) ?? [];
-  const procedures = list.split(",").map((name) => name.trim());
-  if (!role || procedures.includes(""))
-    throw new Error(`Write ROLE or ROLE:PROCEDURE,… instead of ${line}`);
-  return { role, procedures: procedures.includes("*") ? [] : procedures };
+async function save({ name, digest, enabled, settings_version = "" }, changes) {
+  const request = { name, expected_settings_version: settings_version };
+  if (!changes.grants && !changes.failure_policy) {
+    await forForm(call("Module/Configure", { ...request, settings: changes.settings }, LONG));
+    return true;
+  }
+  // Only an activation can change these two, and it enables the module.
+  const activate = () => forForm(call("Module/Activate", { ...request, digest, ...changes }, LONG));
+  if (enabled) return activate().then(() => true);
+  const text = "The module is disabled. A change of its grants or failure policy also enables it.";
+  return ask({ title: `Enable ${name}`, verb: "Save and enable" }, h("p", "", text), activate);
 }
 
-/** @param {{ role: string, procedures?: string[] }} permission */
-function roleLine({ role, procedures }) {
-  const list = procedures?.join(",") ?? (role.includes(":") ? "*" : "");
-  return list === "" ? role : `${role}:${list}`;
+/**
+ * The roles and procedures in the settings that do not exist, and so allow nothing.
+ * @param {Api.Module} module @param {AbortSignal} signal
+ */
+async function unknownNames({ name, settings }, signal) {
+  const allowed = settings?.permissions?.roles ?? [];
+  if (allowed.length === 0) return [];
+  const { roles = [] } = await call("Auth/RoleList", {}, { signal });
+  const known = (await procedures(name, signal))?.map((it) => it.name);
+  return allowed.flatMap(({ role, procedures = [] }) => [
+    !roles.includes(role) && notice("warn", `There is no role ${role}`),
+    ...procedures
+      .filter((procedure) => known && !known.includes(procedure.split("/")[0]))
+      .map((procedure) => notice("warn", `The module lists no procedure ${procedure}`)),
+  ]);
 }
 
-/** @param {string} name @param {Api.ModuleSettings} settings */
-function settingsFields(name, settings) {
-  const budget = (/** @type {number} */ value) =>
-    input({ type: "number", min: 0, step: "any", placeholder: "Default", value: value || "" });
-  const old = readable(decode(settings.config));
-  const config = textarea(old ?? "", {
-    rows: 6,
-    class: "mono",
-    placeholder:
-      old === undefined ? "Binary, and kept unless you type here" : EXAMPLES[name]?.config,
-  });
-  const roles = textarea((settings.permissions?.roles ?? []).map(roleLine).join("\n"), {
-    rows: 2,
-    class: "mono",
-  });
-  const mount = input({ class: "mono", placeholder: `/rpc/${name}/`, value: settings.mount ?? "" });
-  const [fuel, queryFuel] = [settings.fuel, settings.query_fuel].map((it) =>
-    budget(Number(it ?? 0)),
-  );
-  const memory = budget(Number(settings.memory_bytes ?? 0) / MIB);
-  const warns = checkbox("Only warn when it would reject a request", settings.warn_only);
-  const unrestricted = checkbox(
-    "Let queries read keys that their caller may not",
-    settings.unrestricted_queries,
-  );
-  const whole = (/** @type {number} */ value) => BigInt(Math.round(value)).toString();
-  /** @returns {Api.ModuleSettings} */
-  const read = () => ({
-    config: encode(fromText(config.value)),
-    permissions: { roles: lines(roles).map(parseRole) },
-    mount: mount.value.trim(),
-    fuel: whole(Number(fuel.value)),
-    query_fuel: whole(Number(queryFuel.value)),
-    memory_bytes: whole(Number(memory.value) * MIB),
-    warn_only: warns.box.checked,
-    unrestricted_queries: unrestricted.box.checked,
-  });
-  const initial = new Map(Object.entries(read()));
-  // Only changes are sent: the server keeps the rest, and refuses some settings for older modules.
-  const changes = () =>
-    Object.entries(read()).filter(
-      ([key, value]) => JSON.stringify(value) !== JSON.stringify(initial.get(key)),
-    );
-  return {
-    config: field("Configuration", config),
-    roles: field(
-      "Roles that may call and query it",
-      roles,
-      "One per line, as ROLE or ROLE:PROCEDURE,… The root role always may.",
-    ),
-    mount: field("Mount", mount, "Optional. Any etcd client can call it under this key prefix."),
-    advanced: [
+/** @param {Api.Module} module @param {AbortSignal} signal */
+function editor(module, signal) {
+  const { name } = module;
+  const kept = drafts.get(name);
+  const draft = kept ?? { ...activationForm(name, module), base: module };
+  const conflict = h("div", "stack");
+  const leave = () => {
+    drafts.delete(name);
+    go();
+  };
+  /** @param {Api.Module} base The version that the user has seen. */
+  const saveOver = async (base) => {
+    const now = (await find(name, signal)).module;
+    try {
+      if (!(await save({ ...base, enabled: now?.enabled }, draft.read()))) return;
+    } catch (error) {
+      if (!hasCode(error, Code.Aborted) || !now) throw error;
+      return showConflict(now);
+    }
+    toast("The settings are saved.");
+    leave();
+  };
+  /** @param {Api.Module} theirs */
+  const showConflict = async (theirs) => {
+    const advice = "Nothing was saved. Overwriting replaces only the fields that you have changed.";
+    const change = await diffView("Their change", settingsText(draft.base), settingsText(theirs));
+    const buttons = [button("Discard mine", leave), submit("Overwrite with mine", "danger")];
+    fill(
+      conflict,
       h(
         "div",
-        "row",
-        field("Fuel per entry", fuel),
-        field("Fuel per query page", queryFuel),
-        field("Memory, MiB", memory),
+        { role: "alert" },
+        notice("warn", "Conflict: somebody has changed the module", advice),
       ),
-      warns.element,
-      unrestricted.element,
-    ],
-    read: () =>
-      changes().length > 0
-        ? /** @type {Api.ModuleSettings} */ (Object.fromEntries(changes()))
-        : undefined,
+      card(
+        "Their change",
+        "",
+        form(change, buttons, () => saveOver(theirs)),
+      ),
+    );
+    conflict.scrollIntoView({ block: "nearest" });
   };
-}
-
-/**
- * @param {string} name @param {Api.Module} [module]
- * @returns {{ fields: HTMLElement[], read: () => Api.Activation }}
- */
-export function activationForm(name, module) {
-  const old = module?.grants ?? [];
-  const grants = textarea(
-    old
-      .filter(Boolean)
-      .map((it) => label(decode(it)))
-      .join("\n"),
-    { rows: 2, class: "mono", placeholder: "/config/" },
-  );
-  const all = checkbox("Grant all keys", old.includes(""));
-  const oldPolicy = module ? (module.failure_policy ?? POLICIES[2][0]) : POLICIES[0][0];
-  const [policy, settings] = [
-    select(POLICIES, oldPolicy),
-    settingsFields(name, module?.settings ?? {}),
-  ];
-  const fields = [
-    field("Grants", grants, "The key prefixes that it may read, write and observe, one per line."),
-    all.element,
-    settings.config,
-    settings.roles,
-    settings.mount,
-    h(
-      "details",
+  const attributes = {
+    class: "stack",
+    disabled: !mayAdminister(),
+    oninput: () => void drafts.set(name, draft),
+  };
+  const buttons = mayAdminister() && [button("Discard", leave), submit("Save")];
+  return [
+    kept && notice("info", "These are your unsaved changes"),
+    conflict,
+    card(
       "",
-      h("summary", "", "Failures and budgets"),
-      h("div", "stack", field("When it fails", policy), settings.advanced),
+      "",
+      form(h("fieldset", attributes, draft.fields), buttons, () => saveOver(draft.base)),
     ),
   ];
-  const read = () => {
-    const chosen = all.box.checked ? [""] : lines(grants).map((line) => encode(fromLabel(line)));
-    if (chosen.length === 0 && old.length > 0)
-      throw new Error("Keep at least one grant, or disable the module.");
-    return {
-      grants: JSON.stringify(chosen) === JSON.stringify(old) ? undefined : chosen,
-      failure_policy: policy.value === oldPolicy ? undefined : policy.value,
-      settings: settings.read(),
-    };
-  };
-  return { fields, read };
+}
+
+/** @param {string} name @param {AbortSignal} signal */
+export function settingsView(name, signal) {
+  return loaded(signal, async () => {
+    const { module } = await find(name, signal);
+    if (module) return [await unknownNames(module, signal), editor(module, signal)];
+    drafts.delete(name);
+    return missing();
+  });
 }

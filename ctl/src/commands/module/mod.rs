@@ -90,7 +90,14 @@ fn activation(modules: &pb::Modules, digest: &[u8], is_granted: bool) -> Option<
 pub async fn activate(mut invocation: Invocation) -> Result<(), Failure> {
     let name = name(&invocation)?;
     let digest = digest(&invocation)?;
-    let activation = Activation::read(&invocation)?;
+    let activation = Activation {
+        replaces_grants: invocation.flag("no-grants"),
+        expected_settings_version: settings::expected_version(&invocation)?,
+        ..Activation::read(&invocation)?
+    };
+    if activation.replaces_grants && !activation.grants.is_empty() {
+        return Err(Failure::arguments("--no-grants cannot be combined with --grant"));
+    }
     let (client, output) = connect_for_long_request(&mut invocation).await?;
     let modules = activation.activate(&client, &output, &name, digest).await?;
     output.print(&Reply::Modules(modules))
@@ -103,8 +110,10 @@ pub async fn configure(mut invocation: Invocation) -> Result<(), Failure> {
         let hint = "`module configure --help` lists the settings, and `module list` shows them";
         return Err(Failure::arguments("module configure command needs a setting").with_hint(hint));
     };
+    let expected_settings_version = settings::expected_version(&invocation)?;
     let (client, output) = connect_for_long_request(&mut invocation).await?;
-    let request = pb::ConfigureModuleRequest { name, settings: Some(changes) };
+    let request =
+        pb::ConfigureModuleRequest { name, settings: Some(changes), expected_settings_version };
     let modules = rpc!(client, Never, module.configure(request))?;
     output.print(&Reply::Modules(modules))
 }
@@ -131,6 +140,12 @@ async fn print_config(mut invocation: Invocation, name: &str) -> Result<(), Fail
     }
     let (client, _) = connect(&mut invocation).await?;
     let (_, module) = status(&client, name).await?;
+    if !module.settings_version.is_empty() {
+        err_line!(
+            "To overwrite nobody's change, save with --if-settings-version {}",
+            module.settings_version
+        );
+    }
     write_out(module.settings.unwrap_or_default().config())
 }
 

@@ -26,6 +26,9 @@ pub(super) struct Activation {
     pub(super) grants: Vec<Bytes>,
     pub(super) policy: pb::FailurePolicy,
     pub(super) settings: Option<pb::ModuleSettings>,
+    /// Whether empty `grants` take all grants from the module.
+    pub(super) replaces_grants: bool,
+    pub(super) expected_settings_version: Option<String>,
 }
 
 impl Activation {
@@ -34,6 +37,8 @@ impl Activation {
             grants: settings::grants(invocation)?,
             policy: settings::policy(invocation)?,
             settings: settings::changes(invocation)?,
+            replaces_grants: false,
+            expected_settings_version: None,
         })
     }
 
@@ -72,6 +77,8 @@ impl Activation {
             grants: self.grants.clone(),
             failure_policy: self.policy.into(),
             settings: self.settings.clone(),
+            replaces_grants: self.replaces_grants,
+            expected_settings_version: self.expected_settings_version.clone(),
         };
         let activated = async {
             loop {

@@ -20,6 +20,17 @@ pub(super) fn grants(invocation: &Invocation) -> Result<Vec<Bytes>, Failure> {
     Ok(prefixes.into_iter().map(Bytes::from).collect())
 }
 
+/// The version of `--if-settings-version`. An empty one may be an unset shell variable.
+pub(super) fn expected_version(invocation: &Invocation) -> Result<Option<String>, Failure> {
+    let flag = "if-settings-version";
+    match invocation.is_given(flag).then(|| invocation.text(flag)) {
+        Some(version) if version.is_empty() => {
+            Err(Failure::arguments(format!("--{flag} is empty")))
+        }
+        version => Ok(version),
+    }
+}
+
 pub(super) fn policy(invocation: &Invocation) -> Result<pb::FailurePolicy, Failure> {
     use pb::FailurePolicy::{Disable, Ignore, Reject, Unspecified};
     let name = invocation.text("on-failure");

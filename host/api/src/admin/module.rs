@@ -43,7 +43,7 @@ pub async fn activate(
     Admin { shared, handle }: Admin<'_>,
     request: pb::ActivateModuleRequest,
 ) -> Result<(), RequestError> {
-    let pb::ActivateModuleRequest { name, digest, grants, failure_policy, settings } = request;
+    let pb::ActivateModuleRequest { name, digest, grants, failure_policy, settings, .. } = request;
     check_policy(failure_policy)?;
     let settings = settings.filter(|it| *it != pb::ModuleSettings::default());
     let digest = if digest.is_empty() { default_version(shared, &name).await? } else { digest };
@@ -51,7 +51,9 @@ pub async fn activate(
         upgrade::check_upload(shared).await?;
     }
     prepare(shared, &digest).await?;
-    let prefixes = if grants.is_empty() { default_grants(shared, &name, &digest)? } else { grants };
+    let expected_settings_version = precondition(shared, &name, request.expected_settings_version)?;
+    let keeps_grants = grants.is_empty() && !request.replaces_grants;
+    let prefixes = if keeps_grants { default_grants(shared, &name, &digest)? } else { grants };
     let new = NewSettings::Changed(settings.clone());
     let checked = check_settings(shared, &name, &digest, new, prefixes.clone());
     let activate = log_pb::ActivateModule {
@@ -61,9 +63,22 @@ pub async fn activate(
         prefixes,
         failure_policy,
         settings,
+        expected_settings_version,
         ..Default::default()
     };
     propose(handle, Kind::ActivateModule(activate)).await
+}
+
+/// Compares a request's version of the settings with the module's, and returns the version that the
+/// log entry compares again. Members of 0.7.0 would skip that second comparison.
+fn precondition(
+    shared: &Shared,
+    name: &str,
+    expected: Option<String>,
+) -> Result<Option<String>, RequestError> {
+    instar_apply::check_settings_version(slot(shared, name)?.as_ref(), expected.as_deref())
+        .map_err(RequestError::Rejected)?;
+    Ok(if shared.is_upgrade_finalised()? { expected } else { None })
 }
 
 /// The version for an activation without a digest: the most recent upload that was not passed over.
@@ -196,8 +211,9 @@ fn check_policy(number: i32) -> Result<(), RequestError> {
 /// Changes the settings of a module that has been activated.
 pub async fn configure(
     Admin { shared, handle }: Admin<'_>,
-    pb::ConfigureModuleRequest { name, settings }: pb::ConfigureModuleRequest,
+    request: pb::ConfigureModuleRequest,
 ) -> Result<(), RequestError> {
+    let pb::ConfigureModuleRequest { name, settings, expected_settings_version } = request;
     let Some(slot) = slot(shared, &name)? else {
         let message = format!(
             "there is no activated module {name:?}: pass these settings to `instarctl module \
@@ -208,10 +224,12 @@ pub async fn configure(
     if slot.removing {
         return Err(reject(FAILED_PRECONDITION, format!("the module {name:?} is being removed")));
     }
+    let expected_settings_version = precondition(shared, &name, expected_settings_version)?;
     let settings = Some(settings.unwrap_or_default());
     let new = NewSettings::Changed(settings.clone());
     check_settings(shared, &name, &slot.digest, new, slot.prefixes).await?;
-    propose(handle, Kind::ConfigureModule(log_pb::ConfigureModule { name, settings })).await
+    let configure = log_pb::ConfigureModule { name, settings, expected_settings_version };
+    propose(handle, Kind::ConfigureModule(configure)).await
 }
 
 /// Validates the settings that the module would have and runs its `init`, so that an `init` that
@@ -412,9 +430,11 @@ pub async fn list_with_usage(shared: &Shared) -> Result<pb::Modules, RequestErro
 fn status(slot: log_pb::ModuleSlot, hook: HookState) -> pb::ModuleStatus {
     pb::ModuleStatus {
         disabled_by_failures: instar_apply::is_disabled_by_failures(&slot),
+        settings_version: instar_apply::settings_version(&slot),
         failure_policy: slot.failure_policy,
         name: slot.name,
         digest: slot.digest,
+        previous: slot.previous,
         grants: slot.prefixes,
         enabled: slot.enabled,
         failures: slot.failures,

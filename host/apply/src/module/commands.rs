@@ -127,6 +127,7 @@ pub(crate) fn activate(
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
     let before = slots.iter().find(|slot| slot.name == *name);
+    versions::check_settings_version(before, activate.expected_settings_version.as_deref())?;
     let rules = &environment::of(&host_table::slots(overlay)?).rules().modules;
     let stored = before.and_then(|it| it.settings.clone());
     let settings = settings::merge(stored, activate.settings.as_ref())?;
@@ -209,6 +210,7 @@ pub(crate) fn configure(
 ) -> Result<(), Failed> {
     let slot = module_slot(overlay, &configure.name)?.filter(|slot| !slot.removing);
     let mut slot = slot.ok_or_else(|| unknown(&configure.name))?;
+    versions::check_settings_version(Some(&slot), configure.expected_settings_version.as_deref())?;
     slot.settings = settings::merge(slot.settings, configure.settings.as_ref())?;
     Ok(write_slot(overlay, &slot)?)
 }

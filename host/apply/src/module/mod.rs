@@ -47,6 +47,6 @@ pub(crate) mod tenant_rows;
 pub mod timers;
 mod touched;
 pub(crate) mod validation;
-mod versions;
+pub(crate) mod versions;
 pub(crate) mod wait;
 pub(crate) mod waiters;

@@ -5,11 +5,12 @@
 //! names a digest. A rollback changes the version too, but cannot be repeated to go further back.
 
 use instar_runtime::Rejection;
-use instar_storage::{Overlay, StorageError};
+use instar_storage::{Overlay, StorageError, component_digest};
+use prost::Message;
 use proto::instar::log as pb;
 use proto::instar::v1::ModuleRollback;
 
-use crate::command::{FAILED_PRECONDITION, reject};
+use crate::command::{ABORTED, FAILED_PRECONDITION, reject};
 use crate::host_table;
 use crate::machine::environment;
 
@@ -21,13 +22,43 @@ pub(super) fn rollback_after(
     if before.digest == activate.digest {
         return before.rollback.clone();
     }
-    Some(ModuleRollback {
-        digest: before.digest.clone(),
-        grants: before.prefixes.clone(),
-        failure_policy: before.failure_policy,
-        settings: before.settings.clone(),
-        has_migrated: activate.has_activation_hook,
-    })
+    Some(ModuleRollback { has_migrated: activate.has_activation_hook, ..chosen(before) })
+}
+
+/// What operators have chosen for a module.
+fn chosen(slot: &pb::ModuleSlot) -> ModuleRollback {
+    ModuleRollback {
+        digest: slot.digest.clone(),
+        grants: slot.prefixes.clone(),
+        failure_policy: slot.failure_policy,
+        settings: slot.settings.clone(),
+        has_migrated: false,
+    }
+}
+
+/// A hash of the module's component, grants, failure policy and settings. The log contains such
+/// hashes, so the function must never change.
+pub fn settings_version(slot: &pb::ModuleSlot) -> String {
+    let digest = component_digest(&chosen(slot).encode_to_vec());
+    format!("{:016x}", u64::from_be_bytes(std::array::from_fn(|at| digest[at])))
+}
+
+/// Rejects a change that was made for other settings. A module that is not installed has the empty
+/// version.
+pub fn check_settings_version(
+    slot: Option<&pb::ModuleSlot>,
+    expected: Option<&str>,
+) -> Result<(), Rejection> {
+    match expected {
+        Some(expected) if expected != slot.map(settings_version).unwrap_or_default() => {
+            Err(reject(
+                ABORTED,
+                "the module has changed since you read its settings, so nothing was saved: read them \
+             again, and repeat your change",
+            ))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns `slot` with the grants, policy and settings that its component had as the previous version.
@@ -60,4 +91,26 @@ pub(super) fn pass_over_others(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use proto::instar::v1::ModuleSettings;
+
+    use super::*;
+
+    #[test]
+    fn settings_version_follows_only_what_operators_choose() {
+        let slot = pb::ModuleSlot { digest: Bytes::from_static(b"a"), ..Default::default() };
+        let version = settings_version(&slot);
+        assert_eq!(version, "23dca2a742961237");
+        let check = |slot| check_settings_version(Some(&slot), Some(&version)).is_ok();
+        assert!(check(pb::ModuleSlot { failures: 3, enabled: true, ..slot.clone() }));
+        let settings = Some(ModuleSettings { warn_only: Some(true), ..Default::default() });
+        assert!(!check(pb::ModuleSlot { settings, ..slot.clone() }));
+        assert!(!check(pb::ModuleSlot { prefixes: vec![Bytes::new()], ..slot.clone() }));
+        assert!(check_settings_version(Some(&slot), Some("")).is_err());
+        assert!(check_settings_version(None, Some("")).is_ok());
+    }
 }

@@ -343,7 +343,11 @@ impl Log {
 
     pub fn configure_module(&mut self, name: &str, settings: ModuleSettings) -> u64 {
         let (name, settings) = (name.to_owned(), Some(settings));
-        self.host(Kind::ConfigureModule(pb::ConfigureModule { name, settings }))
+        self.host(Kind::ConfigureModule(pb::ConfigureModule {
+            name,
+            settings,
+            ..Default::default()
+        }))
     }
 
     pub fn fire_timer(&mut self, module: &str) -> u64 {

@@ -7,10 +7,10 @@ use std::ops::ControlFlow;
 use std::time::Instant;
 
 use bytes::Bytes;
-use memchr::memmem::Finder;
 use prost::Message;
 use proto::instar::v1::{MeasureResponse, SearchMatch, SearchRequest, SearchResponse, SearchScope};
 use proto::mvccpb::KeyValue;
+use regex::bytes::{Regex, RegexBuilder};
 
 use super::reader::{Cursor, Reader, Rows, Scope, Target, size};
 use super::span::{Span, after_key};
@@ -154,9 +154,7 @@ impl Task for Measure {
 }
 
 pub(super) struct Search {
-    /// In lower case if case is ignored.
-    text: Finder<'static>,
-    ignore_case: bool,
+    text: Regex,
     scope: SearchScope,
     /// The matches that are still wanted.
     wanted: u64,
@@ -172,27 +170,26 @@ impl Search {
             return Err(invalid("instar: the text to search for is empty"));
         }
         let scope = SearchScope::try_from(request.scope);
-        let mut text = request.text.to_vec();
-        if request.ignore_case {
-            text.make_ascii_lowercase();
-        }
+        let text = RegexBuilder::new(&literal(&request.text))
+            .case_insensitive(request.ignore_case)
+            .build();
         Ok(Search {
-            text: Finder::new(&text).into_owned(),
-            ignore_case: request.ignore_case,
+            text: text.map_err(|_| invalid("instar: the text to search for is too long"))?,
             scope: scope.map_err(|_| invalid("instar: the search scope is unknown"))?,
             wanted: if request.limit == 0 { u64::MAX } else { request.limit.into() },
             matches: Vec::new(),
             match_bytes: 0,
         })
     }
+}
 
-    fn find(&self, bytes: &[u8]) -> Option<usize> {
-        if self.ignore_case {
-            self.text.find(&bytes.to_ascii_lowercase())
-        } else {
-            self.text.find(bytes)
-        }
-    }
+/// The pattern that matches these bytes, which need not be UTF-8.
+fn literal(text: &[u8]) -> String {
+    let chunks = text.utf8_chunks().flat_map(|chunk| {
+        let invalid = chunk.invalid().iter().map(|byte| format!(r"(?-u:\x{byte:02x})"));
+        [regex::escape(chunk.valid())].into_iter().chain(invalid)
+    });
+    chunks.collect()
 }
 
 impl Task for Search {
@@ -208,8 +205,8 @@ impl Task for Search {
         row: &KeyValue,
     ) -> Result<ControlFlow<()>, RequestError> {
         // In a search of keys the value is empty.
-        let at = self.find(&row.value);
-        if at.is_none() && (self.scope == SearchScope::Values || self.find(&row.key).is_none()) {
+        let at = self.text.find(&row.value);
+        if at.is_none() && (self.scope == SearchScope::Values || !self.text.is_match(&row.key)) {
             return Ok(ControlFlow::Continue(()));
         }
         // Copied, so that the match does not keep the page in memory.
@@ -222,7 +219,7 @@ impl Task for Search {
             }
         };
         let (excerpt, excerpt_match) =
-            at.map(|at| excerpt(&row.value, at, self.text.needle().len())).unwrap_or_default();
+            at.map(|at| excerpt(&row.value, at.start(), at.len())).unwrap_or_default();
         let mod_revision = row.mod_revision;
         let value_bytes = value_bytes as u64;
         let found = SearchMatch { key, mod_revision, value_bytes, excerpt, excerpt_match };
