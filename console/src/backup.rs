@@ -11,10 +11,9 @@ use http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH};
 use http::{HeaderValue, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use percent_encoding::percent_decode;
+use jiff::Timestamp;
 use prost::Message;
 use proto::etcdserverpb::SnapshotResponse;
-use time::UtcDateTime;
 
 use crate::error::Error;
 use crate::limits;
@@ -37,7 +36,9 @@ pub(crate) async fn download(member: &dyn Member, form: Body) -> Result<Response
     });
     let mut response = message::response("application/octet-stream", "");
     *response.body_mut() = StreamBody::new(chunks.map_err(std::io::Error::other)).boxed_unsync();
-    let disposition = format!("attachment; filename=\"{}\"", file_name(UtcDateTime::now()));
+    // Some file systems do not allow colons.
+    let time = Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
+    let disposition = format!("attachment; filename=\"instar-{time}.db\"");
     let headers = response.headers_mut();
     headers.insert(CONTENT_DISPOSITION, disposition.try_into().map_err(Error::internal)?);
     headers.insert(CONTENT_LENGTH, length.into());
@@ -50,16 +51,9 @@ async fn next(messages: &mut Messages) -> Result<Option<SnapshotResponse>, Error
 
 /// Reads the field `token` of a URL-encoded form. Returns `None` if it is missing or empty.
 fn token(form: &[u8]) -> Result<Option<HeaderValue>, Error> {
-    let field = form.split(|byte| *byte == b'&').find_map(|pair| pair.strip_prefix(b"token="));
-    let Some(field) = field.filter(|field| !field.is_empty()) else { return Ok(None) };
-    let spaced: Vec<u8> = field.iter().map(|&it| if it == b'+' { b' ' } else { it }).collect();
-    let token = HeaderValue::try_from(percent_decode(&spaced).collect::<Vec<u8>>());
+    let field =
+        form_urlencoded::parse(form).find(|(name, value)| name == "token" && !value.is_empty());
+    let Some((_, field)) = field else { return Ok(None) };
+    let token = HeaderValue::try_from(field.as_bytes());
     token.map(Some).map_err(|_| Error::invalid("the token contains control characters"))
-}
-
-/// Uses ISO 8601's basic format, because some file systems do not allow colons.
-fn file_name(time: UtcDateTime) -> String {
-    let (year, month, day) = time.to_calendar_date();
-    let (month, (hour, minute, second)) = (u8::from(month), time.as_hms());
-    format!("instar-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z.db")
 }

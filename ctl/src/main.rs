@@ -36,7 +36,6 @@ mod password;
 mod probe;
 mod programs;
 mod settings;
-mod size;
 mod terminal;
 
 use std::ffi::OsString;

@@ -119,6 +119,7 @@ pub fn revoke<T: Tables>(tables: &mut T, state: State, id: i64) -> Result<Applie
     }
     let mut writer = Writer::new(tables, state);
     remove(&mut writer, id);
+    debug_assert!(!lease_exists(writer.tables(), id), "a revoked lease remains");
     Ok(Applied::new(Vec::new(), writer))
 }
 
@@ -137,6 +138,8 @@ pub fn expire<T: Tables>(tables: &mut T, mut state: State, expiry: &LeaseExpiry)
         let mut writer = Writer::new(tables, state);
         keys += remove(&mut writer, *id);
         let (after, new_events) = writer.finish();
+        debug_assert!(after.revision <= state.revision + 1, "an expiry takes several revisions");
+        debug_assert_eq!(grant_index(tables, *id), 0, "an expired lease keeps its grant");
         state = after;
         events.extend(new_events);
     }

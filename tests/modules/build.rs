@@ -4,10 +4,10 @@ use instar_build::component;
 
 /// Each package and its directory.
 const MODULES: [(&str, &str); 10] = [
-    ("fenced-queue", "examples/fenced-queue"),
+    ("fenced-queue", "tests/modules/fenced-queue"),
     ("prefix-quota", "examples/prefix-quota"),
-    ("rate-limit", "examples/rate-limit"),
-    ("secondary-index", "examples/secondary-index"),
+    ("rate-limit", "tests/modules/rate-limit"),
+    ("secondary-index", "tests/modules/secondary-index"),
     ("shards", "examples/shards"),
     ("directory-module", "tests/modules/directory"),
     ("empty-admit", "tests/modules/empty-admit"),

@@ -70,10 +70,10 @@ const UNSCHEDULED_FILES: [(&str, &str); 3] = [
         "it waits for another process, and only if it has to compile",
     ),
     ("host/storage/src/restore/file.rs", "a restore runs outside a server"),
-    ("host/storage/src/state/catch_panic.rs", "it only names a result type"),
+    ("host/storage/src/state/file/catch_panic.rs", "it only names a result type"),
 ];
-/// Ways to read the wall clock, in `std` and in the crate `time`.
-const WALL_CLOCKS: [&str; 3] = ["SystemTime", "UtcDateTime", "now_utc"];
+/// Ways to read the wall clock, in `std` and in the crate `jiff`.
+const WALL_CLOCKS: [&str; 3] = ["SystemTime", "Timestamp::now", "ZonedDateTime::now"];
 /// The server's files that may read it.
 const WALL_CLOCK_FILES: [(&str, &str); 11] = [
     ("host/env/src/tick.rs", "only the phase of periodic work, so that timers expire together"),

@@ -132,10 +132,12 @@ pub fn build_for_tests(targets: &[&str]) -> Result<(), String> {
     run(build.args(["build", "--workspace", "--features=instar-apply/testing"]).args(targets))
 }
 
-/// Builds the server of the test build, which is the quickest to compile, and returns its path.
+/// Builds both programs of the test build, which is the quickest to compile, and returns the server's path.
 pub fn build_quick_server() -> Result<PathBuf, String> {
-    eprintln!("building the server: on two cores, the first build takes about 17 minutes");
-    build_for_tests(&["--bin", "instar"])?;
+    eprintln!(
+        "building instar and instarctl: on two cores, the first build takes about 12 minutes"
+    );
+    build_for_tests(&["--bin=instar", "--bin=instarctl"])?;
     Ok(test_directory().join("instar"))
 }
 

@@ -5,8 +5,7 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use instar_kubernetes::{Object, Value};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use jiff::Timestamp;
 
 use super::node::Node;
 use crate::limits;
@@ -44,7 +43,7 @@ fn node(value: &Value<'_>) -> Node<'static> {
 }
 
 fn time(seconds: i64) -> Option<Node<'static>> {
-    Some(string(&OffsetDateTime::from_unix_timestamp(seconds).ok()?.format(&Rfc3339).ok()?))
+    Some(string(&Timestamp::from_second(seconds).ok()?.to_string()))
 }
 
 fn quoted(text: &str) -> Cow<'static, str> {

@@ -45,7 +45,7 @@ export async function treeLoadsOneLevelAtATime(tab, cluster) {
 
   await cluster.putAll(numbered("/large/all/", 6000, "x".repeat(113)));
   await tab.visit("keys", { prefix: "/large/" });
-  await tab.press(/measure \/large\/all\/ exactly/);
+  await tab.press("Measure /large/all/");
   await tab.row("all/").getByText("750 KiB", { exact: true }).waitFor();
 }
 

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use instar_config::size::{self, SizeError};
+
 use crate::go;
-use crate::size::{self, SizeError};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {

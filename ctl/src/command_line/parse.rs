@@ -228,7 +228,8 @@ fn unknown_command(root: &'static Command, arg: &str) -> UsageError {
         .iter()
         .map(|child| child.name)
         .filter(|name| {
-            edit_distance(arg, name) <= SUGGESTION_DISTANCE_MAX
+            strsim::levenshtein(&arg.to_lowercase(), &name.to_lowercase())
+                <= SUGGESTION_DISTANCE_MAX
                 || name.starts_with(&arg.to_lowercase())
         })
         .collect();
@@ -237,21 +238,4 @@ fn unknown_command(root: &'static Command, arg: &str) -> UsageError {
         message += &format!("\n\nDid you mean this?\n{lines}");
     }
     UsageError { message, usage: None }
-}
-
-/// The case-insensitive Levenshtein distance.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let a = a.to_lowercase();
-    let b = b.to_lowercase();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let changed = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = changed.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }

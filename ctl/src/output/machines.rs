@@ -294,11 +294,7 @@ pub fn migrating(machines: &Machines, migration: &Migration) -> String {
     }
 }
 
-/// Formats a digest as `sha256:<hex>`.
-pub fn digest_name(digest: &[u8]) -> String {
-    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("sha256:{hex}")
-}
+pub use instar_storage::host_table::digest_name;
 
 #[cfg(test)]
 mod tests {

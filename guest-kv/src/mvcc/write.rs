@@ -3,6 +3,10 @@
 //! A `Writer` is one transaction. All its changes share one main revision, the store's revision
 //! plus one, and have increasing sub revisions. It reads its own writes. A transaction without
 //! changes does not advance the revision.
+//!
+//! Invariants, asserted in the tests' build only, because a trap would stop a cluster's writes:
+//! - A key's versions have increasing revisions, and none is before the key's creation.
+//! - A key is attached only to a lease that exists.
 
 use std::ops::ControlFlow;
 
@@ -113,6 +117,7 @@ impl<'t, T: Tables> Writer<'t, T> {
         self.usage.write(self.tables);
         let state = self.view();
         if self.changes > 0 {
+            debug_assert!(state.compacted < state.revision, "a new revision is already compacted");
             state.write(self.tables);
         }
         (state, self.events)
@@ -187,6 +192,13 @@ impl<'t, T: Tables> Writer<'t, T> {
             }
         };
         let mod_revision = revision.main;
+        debug_assert!(create_revision <= mod_revision, "a version is older than its key");
+        debug_assert!(
+            kv.lease == 0
+                || old.is_some_and(|old| old.lease() == kv.lease)
+                || attachments::lease_exists(self.tables, kv.lease),
+            "a key is attached to a missing lease"
+        );
         let kv = KeyValue { create_revision, mod_revision, version, ..kv };
         let entry = Entry::new(revision, create_revision, version).with_lease(kv.lease);
         self.charge(&kv, entry.row_key(), old.as_ref());

@@ -124,11 +124,6 @@ pub const BROWSE_LEVEL_BYTES: u64 = 16 << 20;
 pub const BROWSE_SAMPLE_KEYS: u64 = 5_000;
 /// The size of those keys and their values. The last query may exceed it.
 pub const BROWSE_SAMPLE_BYTES: u64 = 16 << 20;
-/// Parts that a prefix is split into to estimate its size.
-pub const BROWSE_SAMPLE_STRATA: usize = 64;
-/// The time from the start of a level after which estimates are not refined further. Refining
-/// counts keys, which is slow at an old revision.
-pub const BROWSE_SAMPLE_TIME: Duration = Duration::from_millis(80);
 /// The names or matches in one response, excluding the last one.
 pub const BROWSE_MESSAGE_BYTES: usize = 256 << 10;
 /// The size that one query of a scan aims at, judging by the rows of the previous one.

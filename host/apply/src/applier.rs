@@ -31,10 +31,9 @@ use instar_raft::status::{MemberStatus, OutOfService};
 use instar_raft::types::Entry;
 use instar_runtime::{Applied, ComponentRegistry, Cost, Machine, Outcome};
 use instar_storage::host_table::digest_name;
-use instar_storage::{Defragmentation, State, StateFormat, View, Writes};
+use instar_storage::{Defragmentation, State, StateFormat, Upkeep, View, Writes};
 use proto::instar::log::Slots;
 
-use self::upkeep::Unpersisted;
 use super::active::{ActiveComponents, RecoveredState, load_derived};
 use super::change_log::ChangeLog;
 use super::digests::{Digest, RecentDigests};
@@ -90,10 +89,7 @@ pub struct Applier {
     /// Batches that take longer are logged and counted.
     slow_apply: Duration,
     change_log: ChangeLog,
-    unpersisted: Unpersisted,
-    last_save: Instant,
-    /// Set while the removal of deleted rows waits for the state machine's task.
-    removals_wait_until: Option<Instant>,
+    upkeep: Upkeep,
     /// The last entry that was skipped while this member was out of service.
     skipped_index: Option<u64>,
     /// Set while this member cannot run the active components, or is replaying skipped entries.
@@ -135,9 +131,7 @@ impl Applier {
             observers,
             slow_apply,
             change_log: ChangeLog::default(),
-            unpersisted: Unpersisted::default(),
-            last_save: Instant::now(),
-            removals_wait_until: None,
+            upkeep: Upkeep::default(),
             skipped_index: None,
             stall,
         }
@@ -156,7 +150,7 @@ impl Applier {
     /// Applies committed entries, or skips them while this member is out of service. An error
     /// stops the member.
     pub(super) fn apply(&mut self, entries: Vec<Entry>) -> io::Result<()> {
-        self.unpersisted.add(entries.len() as u64);
+        self.upkeep.note_entries(entries.len() as u64);
         // openraft would notice the error only with the next batch.
         self.apply_or_skip(entries)
             .inspect_err(|error| self.raft.status.exit.fail(error.to_string()))
@@ -315,7 +309,7 @@ impl Applier {
         self.raft.status.set_applied(applied_index, task_pending);
         self.respond(entries, outcomes, view);
         self.active.machine.keep_warm(used_instance, &self.state.view());
-        self.delay_removals(task_pending);
+        self.upkeep.note_task(&self.state, task_pending);
         self.state.flush_if_filling().map_err(io::Error::other)
     }
 
@@ -425,7 +419,7 @@ impl Applier {
         let view = self.state.finish_defragment(work).map_err(io::Error::other)?;
         let applied_index = view.applied_state().applied_index();
         self.raft.durable_applied_index.store(applied_index, Ordering::Release);
-        self.unpersisted = Unpersisted::default();
+        self.upkeep = Upkeep::default();
         Ok(())
     }
 
@@ -435,7 +429,7 @@ impl Applier {
         let installed = self.install_file(path);
         metrics().maintenance.installing.set(0);
         installed?;
-        self.unpersisted = Unpersisted::default();
+        self.upkeep = Upkeep::default();
         Ok(())
     }
 

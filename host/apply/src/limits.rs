@@ -74,10 +74,6 @@ pub const DESCRIBED_INVALID_ROWS: usize = 20;
 
 // Limits of the log, the state and snapshots.
 
-/// The longest time that applied entries stay unpersisted. Until then the log covers them. Many entries or
-/// bytes cause a checkpoint earlier, and so bound the replay after a crash.
-pub const CHECKPOINT_INTERVAL_MS: u64 = 3_000;
-
 // Limits of watches.
 
 /// Events queued for one worker thread. Events above this size are read from storage later.

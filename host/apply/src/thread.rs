@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use instar_env::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
@@ -60,7 +61,8 @@ impl ApplyThread {
         applier.report_damage();
         applier.write_in_background()?;
         let (sender, tasks) = mpsc::sync_channel(limits::APPLY_TASKS);
-        let handle = thread::spawn_steps("apply", ApplyLoop { applier, tasks })?;
+        let handle =
+            thread::spawn_steps("apply", ApplyLoop { applier, tasks, until_tick: Duration::ZERO })?;
         Ok((Self { tasks: sender }, handle))
     }
 
@@ -109,17 +111,19 @@ fn stopped() -> io::Error {
 struct ApplyLoop {
     applier: Applier,
     tasks: Receiver<ApplyTask>,
+    /// The time until the applier has other work.
+    until_tick: Duration,
 }
 
 impl Steps for ApplyLoop {
     /// Handles one task, if it arrives before other work is due, and then does that work.
     fn step(&mut self) -> ControlFlow<()> {
-        match self.tasks.recv_timeout(self.applier.idle_timeout()) {
+        match self.tasks.recv_timeout(self.until_tick) {
             Ok(task) => handle(&mut self.applier, task),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return ControlFlow::Break(()),
         }
-        self.applier.tick();
+        self.until_tick = self.applier.tick();
         ControlFlow::Continue(())
     }
 

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use chrono::{DateTime, SecondsFormat};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// A position in a cluster's log.
@@ -23,8 +23,8 @@ impl fmt::Display for Point {
 
 /// Formats a time in RFC 3339, in UTC.
 pub fn format_time(time_ms: u64) -> String {
-    let time = i64::try_from(time_ms).ok().and_then(DateTime::from_timestamp_millis);
-    time.map_or(format!("{time_ms} ms"), |it| it.to_rfc3339_opts(SecondsFormat::Millis, true))
+    let time = i64::try_from(time_ms).ok().and_then(|it| Timestamp::from_millisecond(it).ok());
+    time.map_or(format!("{time_ms} ms"), |it| format!("{it:.3}"))
 }
 
 /// The directory for one unbroken part of a log. A gap starts a new chain.

@@ -9,6 +9,7 @@ pub mod logging;
 pub mod machine_library;
 pub mod release;
 mod settings;
+pub mod size;
 
 pub use earlier::{GuestRules, ModuleRules, ReactionPages, Rules, Ruleset};
 pub use environment::{ARCHITECTURE, Environment, StateFormat, Unsupported, check_support};

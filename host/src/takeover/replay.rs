@@ -115,9 +115,7 @@ impl Replay {
         let applied_state = AppliedState { machine, ..state.view().applied_state().clone() };
         state.commit(state.overlay().into_writes(), applied_state)?;
         // No member then has to rebuild the key index.
-        while state.lacks_saved_derived() {
-            state.save_derived_step()?;
-        }
+        state.save_derived()?;
         state.persist()?;
         Ok(())
     }

@@ -42,7 +42,8 @@ use crate::error::HeaderError;
 use crate::file::{STATE_FILE, if_found, remove_if_exists, sync_directory};
 use crate::log::{self, Log};
 use crate::private::{create_private, create_private_directory, tighten, tighten_all};
-use crate::state::database::{create_database, replace_from};
+use crate::state::copies::new_file::replace_from;
+use crate::state::file::database::create_database;
 use crate::{DiskBudget, LogBatch, State, StorageError, files};
 use crate::{copy_on_write, etcd_fence, histories, log_link, prepared};
 

@@ -3,14 +3,14 @@
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
 use instar_env::file::SimulatedFile;
 use instar_env::simulator;
 use redb::StorageBackend;
-use redb::backends::{FileBackend, InMemoryBackend};
+use redb::backends::InMemoryBackend;
 use rustix::fs::{Advice, OFlags};
 
 use crate::StorageError;
@@ -20,8 +20,23 @@ pub(crate) const STATE_FILE: &str = "state.redb";
 /// The type of Btrfs in `statfs`.
 pub(crate) const BTRFS: u32 = 0x9123_683e;
 
-/// Opens or creates a file as a redb backend. Tests substitute a simulated disk.
-pub type FileOpener = Arc<dyn Fn(&Path) -> io::Result<Box<dyn StorageBackend>> + Send + Sync>;
+/// A file of the log or the state. Several layers wrap one, to budget, queue and verify its I/O.
+#[expect(clippy::len_without_is_empty, reason = "the methods are those of redb's backends")]
+pub trait Backend: Debug + Send + Sync + 'static {
+    fn len(&self) -> io::Result<u64>;
+    /// Fills all of `out`.
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
+    fn set_len(&self, len: u64) -> io::Result<()>;
+    fn sync_data(&self) -> io::Result<()>;
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()>;
+    /// Called when redb has made its last write.
+    fn close(&self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Opens or creates a file. Tests substitute a simulated disk.
+pub type FileOpener = Arc<dyn Fn(&Path) -> io::Result<Box<dyn Backend>> + Send + Sync>;
 
 /// Opens the files of the environment.
 pub fn files() -> FileOpener {
@@ -29,8 +44,7 @@ pub fn files() -> FileOpener {
         if let Some(simulator) = simulator::current() {
             return Ok(Box::new(Simulated(simulator.open(path)?)));
         }
-        let backend = FileBackend::new(open(path)?).map_err(io::Error::other)?;
-        Ok(Box::new(backend) as Box<dyn StorageBackend>)
+        Ok(Box::new(OnDisk(open(path)?)) as Box<dyn Backend>)
     })
 }
 
@@ -61,18 +75,68 @@ pub(super) fn forget_cached(path: &Path) {
 /// complete (redb would sync whenever the file doubles), and for the log under `--unsafe-no-fsync`.
 pub fn unsynced_files() -> FileOpener {
     let files = files();
-    Arc::new(move |path| Ok(Box::new(Unsynced(files(path)?)) as Box<dyn StorageBackend>))
+    Arc::new(move |path| Ok(Box::new(Unsynced(files(path)?)) as Box<dyn Backend>))
 }
 
 /// Opens in-memory files, for a temporary state. Each open returns a new, empty file.
 pub fn in_memory() -> FileOpener {
-    Arc::new(|_| Ok(Box::new(InMemoryBackend::new()) as Box<dyn StorageBackend>))
+    Arc::new(|_| Ok(Box::new(InMemory::default()) as Box<dyn Backend>))
 }
 
 #[derive(Debug)]
-struct Unsynced(Box<dyn StorageBackend>);
+struct OnDisk(File);
 
-impl StorageBackend for Unsynced {
+impl Backend for OnDisk {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.0.metadata()?.len())
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.read_exact_at(out, offset)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.write_all_at(data, offset)
+    }
+}
+
+#[derive(Debug, Default)]
+struct InMemory(InMemoryBackend);
+
+impl Backend for InMemory {
+    fn len(&self) -> io::Result<u64> {
+        self.0.len().map_err(io::Error::other)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.read(offset, out).map_err(io::Error::other)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.set_len(len).map_err(io::Error::other)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.write(offset, data).map_err(io::Error::other)
+    }
+}
+
+#[derive(Debug)]
+struct Unsynced(Box<dyn Backend>);
+
+impl Backend for Unsynced {
     fn len(&self) -> Result<u64, io::Error> {
         self.0.len()
     }
@@ -101,7 +165,7 @@ impl StorageBackend for Unsynced {
 #[derive(Debug)]
 struct Simulated(Box<dyn SimulatedFile>);
 
-impl StorageBackend for Simulated {
+impl Backend for Simulated {
     fn len(&self) -> io::Result<u64> {
         self.0.length()
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::data_dir::{LOG, RESTORED, STATE};
 use crate::etcd_fence::{self, WAL};
 use crate::snapshot::SnapshotReader;
-use crate::state::database::peek_applied_state;
+use crate::state::rows::meta::peek_applied_state;
 use crate::{AppliedState, DataDirError, StorageError, files};
 
 /// For a directory that has an identity. Changes nothing.

@@ -24,6 +24,5 @@ pub fn with_host_tables(machine: &[TableSpec]) -> Vec<TableSpec> {
 
 /// Formats a digest as operators see it: `sha256:` followed by hex digits.
 pub fn digest_name(digest: &[u8]) -> String {
-    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("sha256:{hex}")
+    format!("sha256:{}", hex::encode(digest))
 }

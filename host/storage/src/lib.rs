@@ -55,7 +55,7 @@ pub use data_dir::{DataDir, DataDirError, Identity, REPLACE_MEMBER};
 pub use disk_usage::disk_usage;
 pub use error::{MustEnd, NoSpace, StorageError};
 pub use etcd_fence::is_placeholder;
-pub use file::{FileOpener, files, in_memory, unsynced_files};
+pub use file::{Backend, FileOpener, files, in_memory, unsynced_files};
 pub use log::{Log, LogBatch, LogReader, LogState};
 pub use log_link::has_earlier_log;
 pub use offline::{OfflineError, OfflineState};
@@ -70,8 +70,8 @@ pub use set_aside::{
     has_set_aside, set_aside,
 };
 pub use state::{
-    Defragmentation, KeySet, KeySetBuilder, Overlay, Rebuild, Savepoint, Scrub, Scrubbed, Size,
-    State, View, Views, Writes, snapshot,
+    Checkpoints, Defragmentation, KeySet, KeySetBuilder, Overlay, Rebuild, Savepoint, Scrub,
+    Scrubbed, Size, State, Upkeep, View, Views, Writes, snapshot,
 };
 pub use tables::{
     Checksum, ChecksumRequest, PastCount, TableId, TableKind, TableSpec, Tables, Visit, VisitValue,

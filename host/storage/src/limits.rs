@@ -144,3 +144,7 @@ pub const SNAPSHOT_FIELD_BYTES: usize = 64 << 20;
 pub const LOG_SEARCHED_FRAME_BYTES: usize = 32 << 10;
 /// The same for a last frame without a seal, which is most likely torn.
 pub const LOG_SEARCHED_LAST_FRAME_BYTES: usize = 4 << 10;
+
+/// The longest time that applied entries stay unpersisted. Until then the log covers them. Many entries or
+/// bytes cause a checkpoint earlier, and so bound the replay after a crash.
+pub const CHECKPOINT_INTERVAL_MS: u64 = 3_000;

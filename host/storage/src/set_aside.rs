@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use crate::data_dir::{self, IDENTITY, LOG, MEMBER, SET_ASIDE, STATE, ignore_not_found};
 use crate::file::{if_found, names_in, sync_directory};
-use crate::state::database::peek_applied_state;
+use crate::state::rows::meta::peek_applied_state;
 use crate::takeover::can_move;
 use crate::{
     AppliedState, DataDir, DataDirError, Identity, Log, StorageError, files, log_link, prepared,

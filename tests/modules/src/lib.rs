@@ -14,15 +14,15 @@ macro_rules! components {
 }
 
 components! {
-    /// `examples/fenced-queue`.
+    /// See `fenced-queue/src/lib.rs`.
     FENCED_QUEUE = "fenced-queue",
     /// `examples/prefix-quota`.
     PREFIX_QUOTA = "prefix-quota",
-    /// `examples/secondary-index`.
+    /// See `secondary-index/src/lib.rs`.
     SECONDARY_INDEX = "secondary-index",
     /// `examples/shards`.
     SHARDS = "shards",
-    /// `examples/rate-limit`.
+    /// See `rate-limit/src/lib.rs`.
     RATE_LIMIT = "rate-limit",
     /// Misbehaves on demand.
     HOSTILE_V2 = "hostile-module",

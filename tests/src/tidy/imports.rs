@@ -13,8 +13,8 @@ type ModulePath = Vec<String>;
 
 /// The folders that hold the product's crates.
 const PRODUCT: [&str; 4] = ["console/", "ctl/", "guest-kv/", "host/"];
-/// The crates in which not even the files of one folder may form a cycle.
-const ACYCLIC_CRATES: [&str; 1] = ["ctl/src"];
+/// Below these, not even the files of one folder may form a cycle.
+const ACYCLIC: [&str; 2] = ["ctl/src", "host/storage/src/state"];
 /// No chain of re-exports is longer.
 const REEXPORTS_MAX: usize = 8;
 
@@ -132,7 +132,7 @@ fn qualified_paths(code: &str) -> Vec<Vec<String>> {
 
 /// The import cycles that include a subfolder. Within each folder, a subfolder counts as one unit,
 /// and so does the folder's own `mod.rs`. Files of one folder may use each other, except in
-/// `ACYCLIC_CRATES`.
+/// `ACYCLIC`.
 pub fn cycles(sources: &[Source]) -> Vec<String> {
     let graph = graph(sources);
     let mut found = Vec::new();
@@ -145,7 +145,9 @@ pub fn cycles(sources: &[Source]) -> Vec<String> {
         let mut checked = BTreeSet::new();
         for (module, used) in &graph {
             let Some(from) = unit(module) else { continue };
-            if module.len() > folder.len() + 1 || ACYCLIC_CRATES.contains(&&*folder[0]) {
+            if module.len() > folder.len() + 1
+                || ACYCLIC.iter().any(|it| folder.join("/").starts_with(it))
+            {
                 checked.insert(from.clone());
             }
             let used = used.iter().filter_map(unit).filter(|to| *to != from);

@@ -63,6 +63,14 @@ const SERVER_CRATES: [&str; 5] = ["host", "instar-api", "instar-net", "instar-no
 /// They have their own step, so that a release need not repeat the others when a page changes.
 const PAGE_TESTS: [&str; 5] =
     ["tidy::", "programs::tests::", "tests::flags_page::", "tests::page::", "tests::resources::"];
+/// All flows without authentication, and those that need it.
+const CONSOLE_TESTS: [&str; 5] = [
+    "open:",
+    "authenticated:user",
+    "authenticated:cert",
+    "authenticated:tenants",
+    "authenticated:page",
+];
 const OLDER_ETCDS: [&str; 5] =
     ["tests/etcd-3.4", "tests/etcd-3.5.0", "tests/etcd-3.5.15", "tests/etcd-3.5", "tests/etcd-3.6"];
 
@@ -117,7 +125,7 @@ pub const STEPS: &[Step] = &[
         setup::run(e2e::on_test_build()?.args(["--main", "--under=all", "--sample=1"]))
     }),
     step("console", (Ci, Clusters), "the web console in Chromium", || {
-        console::run(&["open:", "authenticated:user", "authenticated:cert"].map(String::from))
+        console::run(&CONSOLE_TESTS.map(String::from))
     }),
     step("unit-servers", (Default, Clusters), "the unit tests that start servers", || {
         without_page_tests(unit_tests("package", &SERVER_CRATES).args(["--tests", "--", "--quiet"]))

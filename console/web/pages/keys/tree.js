@@ -120,14 +120,12 @@ class Tree {
   #size({ key, bytes, is_estimate }) {
     const prefix = decode(key);
     if (!is_estimate) return size(bytes);
-    const estimate = `≈ ${size(bytes)}`;
     const measure = button(
-      estimate,
+      "Measure",
       () => this.#measure(prefix),
       "link",
-      `${estimate}: measure ${label(prefix)} exactly`,
+      `Measure ${label(prefix)}`,
     );
-    measure.title = "An estimate. Click to measure exactly.";
     return this.#sizes.get(prefix) ?? measure;
   }
 

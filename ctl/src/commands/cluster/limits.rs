@@ -1,13 +1,14 @@
 //! `limits`: shows and changes the quota and the retention of the whole cluster.
 
+use instar_config::size;
 use proto::instar::v1 as pb;
 use serde_json::json;
 
 use crate::command_line::Invocation;
 use crate::commands::{connect, no_arguments, rpc};
 use crate::failure::Failure;
+use crate::go;
 use crate::output::{Format, Output, line};
-use crate::{go, size};
 
 pub async fn show(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;

@@ -73,7 +73,7 @@ pub async fn check_host(settings: &Settings, address: &str) -> Vec<Finding> {
     let subject = format!("the free disk space of {address}");
     let metrics = get("/metrics").await;
     let memory = metrics.as_ref().ok().and_then(|it| memory::of_member(address, it.body()));
-    let now = chrono::Utc::now().timestamp();
+    let now = jiff::Timestamp::now().as_second();
     let certificates =
         metrics.iter().flat_map(|it| certificates::of_member(address, it.body(), now));
     let certificates = Vec::from_iter(certificates);

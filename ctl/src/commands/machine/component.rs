@@ -73,9 +73,7 @@ pub fn unavailable_members(machines: &pb::Machines, is_awaited: impl Fn(u64) -> 
 /// Parses a component digest. `kind` is `machine` or `module`, for the error message.
 pub fn parse_digest(text: &str, kind: &str) -> Result<Bytes, Failure> {
     let digits = text.strip_prefix("sha256:").unwrap_or(text);
-    let byte = |at| digits.get(at..at + 2).and_then(|pair| u8::from_str_radix(pair, 16).ok());
-    let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(byte).collect();
-    bytes.filter(|bytes| bytes.len() == 32).map(Bytes::from).ok_or_else(|| {
+    hex::decode(digits).ok().filter(|bytes| bytes.len() == 32).map(Bytes::from).ok_or_else(|| {
         Failure::arguments(format!(
             "invalid {kind} digest {text:?}: expected sha256: and 64 hex digits"
         ))

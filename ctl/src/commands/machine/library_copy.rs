@@ -99,7 +99,7 @@ fn checksums(files: &Files) -> [String; 2] {
         for (path, text) in files.iter().filter(|(path, _)| path.starts_with(prefix)) {
             hash.update(format!("{path}\0{text}\0").as_bytes());
         }
-        hash.finish().as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(&hash.finish().as_ref()[..8])
     })
 }
 

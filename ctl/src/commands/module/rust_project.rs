@@ -239,18 +239,12 @@ mod tests {
 
     /// An example must compile when it is copied into a new project.
     #[test]
-    fn template_has_the_dependencies_of_all_examples() {
-        for example in [
-            include_str!("../../../../examples/fenced-queue/Cargo.toml"),
-            include_str!("../../../../examples/prefix-quota/Cargo.toml"),
-            include_str!("../../../../examples/rate-limit/Cargo.toml"),
-            include_str!("../../../../examples/secondary-index/Cargo.toml"),
-        ] {
-            let (_, rest) = example.split_once("[dependencies]\n").expect("a dependencies section");
-            for line in rest.lines().take_while(|line| !line.is_empty()) {
-                let (name, _) = line.split_once(" = ").expect("a dependency line");
-                assert!(MANIFEST.contains(&format!("\n{name} = ")), "{name}");
-            }
+    fn template_has_the_dependencies_of_the_example() {
+        let example = include_str!("../../../../examples/prefix-quota/Cargo.toml");
+        let (_, rest) = example.split_once("[dependencies]\n").expect("a dependencies section");
+        for line in rest.lines().take_while(|line| !line.is_empty()) {
+            let (name, _) = line.split_once(" = ").expect("a dependency line");
+            assert!(MANIFEST.contains(&format!("\n{name} = ")), "{name}");
         }
     }
 

@@ -5,13 +5,13 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
-use time::{Duration, OffsetDateTime};
 
 use super::folder::{self, AUTHORITIES};
 use crate::command_line::Invocation;
@@ -19,7 +19,7 @@ use crate::failure::Failure;
 
 const AUTHORITY_DAYS: u64 = 20 * 365;
 /// A host's clock may be behind.
-const BACKDATING: Duration = Duration::hours(1);
+const BACKDATING: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Copy)]
 pub enum Side {
@@ -158,8 +158,8 @@ fn parameters(name: &str, valid_days: u64) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, name);
-    parameters.not_before = OffsetDateTime::now_utc() - BACKDATING;
-    parameters.not_after = OffsetDateTime::now_utc() + Duration::days(valid_days.cast_signed());
+    parameters.not_before = (SystemTime::now() - BACKDATING).into();
+    parameters.not_after = (SystemTime::now() + Duration::from_hours(24 * valid_days)).into();
     parameters
 }
 

@@ -3,7 +3,6 @@
 pub mod bulk;
 pub mod child_process;
 pub mod confirm;
-mod host_zone;
 pub mod interrupts;
 pub mod long_operation;
 pub mod moment;

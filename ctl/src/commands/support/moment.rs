@@ -1,19 +1,14 @@
 //! Reads a time as people type it, and as `date`, Go and the server's log print it.
 
-use chrono::{
-    DateTime, Datelike, FixedOffset, NaiveDateTime, NaiveTime, Offset, SecondsFormat, TimeDelta,
-    TimeZone, Utc,
-};
 use instar_archive::{Target, format_time};
-use instar_config::parse_duration;
+use jiff::civil::{DateTime, Time};
+use jiff::fmt::strtime;
+use jiff::tz::{Offset, TimeZone};
+use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp, ZonedDateTime};
 
-use super::host_zone::unknown_tz;
 use crate::command_line::Invocation;
 use crate::failure::Failure;
 
-/// A longer name comes before one that it contains.
-const UNITS: [(&str, &str); 6] =
-    [("second", "s"), ("sec", "s"), ("minute", "m"), ("min", "m"), ("hour", "h"), ("day", "d")];
 /// The forms of a time without its zone and weekday. `CLOCK` stands for each of `CLOCKS`.
 const FORMS: [&str; 6] = [
     "%Y-%m-%d CLOCK",
@@ -60,9 +55,10 @@ const ZONES: [(i32, &str); 26] = [
 /// Reads a flag with a time, and says on stderr how it was read.
 pub fn of_flag(invocation: &Invocation, flag: &str) -> Result<u64, Failure> {
     let text = invocation.text(flag);
-    let now = chrono::Local::now();
-    if needs_host_zone(&text)
-        && let Some(tz) = unknown_tz(now)
+    let zone = TimeZone::try_system();
+    // A host that sets no zone at all uses UTC.
+    if let (Err(_), Some(tz)) = (&zone, std::env::var_os("TZ"))
+        && needs_host_zone(&text)
     {
         let message =
             format!("cannot read --{flag} {text:?}: this host does not know the zone TZ={tz:?}");
@@ -70,7 +66,8 @@ pub fn of_flag(invocation: &Invocation, flag: &str) -> Result<u64, Failure> {
             "set TZ to a name in /usr/share/zoneinfo, or add an offset such as +01:00 to the time";
         return Err(Failure::arguments(message).with_hint(hint));
     }
-    let (time_ms, reading) = parse(flag, &text, &now)?;
+    let (time_ms, reading) =
+        parse(flag, &text, &Timestamp::now().to_zoned_datetime(zone.unwrap_or(TimeZone::UTC)))?;
     err_line!("{reading}");
     Ok(time_ms)
 }
@@ -103,7 +100,7 @@ fn needs_host_zone(text: &str) -> bool {
 }
 
 /// Returns milliseconds since 1970, and a sentence that says how the text was read.
-fn parse<Z: TimeZone>(flag: &str, text: &str, now: &DateTime<Z>) -> Result<(u64, String), Failure> {
+fn parse(flag: &str, text: &str, now: &ZonedDateTime) -> Result<(u64, String), Failure> {
     let invalid = |why: &str| Failure::arguments(format!("--{flag} {text:?} {why}"));
     let not_a_time = || {
         let hint = "write '2030-01-31 14:05', '14:05:30', '2030-01-31T14:05:00+01:00' or '10m ago'";
@@ -111,37 +108,38 @@ fn parse<Z: TimeZone>(flag: &str, text: &str, now: &DateTime<Z>) -> Result<(u64,
     };
     let lower = normalised(text);
     let (rest, offsets) = split_zone(&lower);
-    let in_zone = |offset: &FixedOffset| {
-        let local = without_zone(&rest, now.with_timezone(offset).naive_local())?;
-        offset.from_local_datetime(&local).single()
+    let in_zone = |offset: &Offset| {
+        let local = without_zone(&rest, offset.to_datetime(now.timestamp()))?;
+        local.to_zoned_datetime(offset.to_time_zone()).ok()
     };
     let candidates = Vec::from_iter(offsets.iter().filter_map(in_zone));
-    let host = now.timezone();
+    let host = now.time_zone();
     let time = if let Some(time) = since_1970(&lower) {
-        time.with_timezone(&host).fixed_offset()
-    } else if let Some(time) = age(&lower).and_then(|age| now.clone().checked_sub_signed(age)) {
-        time.fixed_offset()
+        time.to_zoned_datetime(host.clone())
+    } else if let Some(time) = age(&lower).and_then(|age| now.checked_add(age).ok()) {
+        time
     } else if offsets.is_empty() {
-        let local = without_zone(&rest, now.naive_local()).ok_or_else(not_a_time)?;
+        let local = without_zone(&rest, now.datetime()).ok_or_else(not_a_time)?;
         let why = "is skipped or repeated when the clocks change, as for daylight saving time: add \
             a zone";
-        host.from_local_datetime(&local).single().ok_or_else(|| invalid(why))?.fixed_offset()
+        host.to_ambiguous_zoned_datetime(local).unambiguous().map_err(|_| invalid(why))?
     } else {
-        let is_here =
-            |it: &&DateTime<FixedOffset>| it.with_timezone(&host).offset().fix() == *it.offset();
+        let is_here = |it: &&ZonedDateTime| host.to_offset(it.timestamp()) == it.offset();
         match (&candidates[..], candidates.iter().find(is_here)) {
             ([], _) => return Err(not_a_time()),
-            ([only], _) | (_, Some(only)) => *only,
+            ([only], _) | (_, Some(only)) => only.clone(),
             (_, None) => {
-                let offsets = Vec::from_iter(offsets.iter().map(ToString::to_string)).join(" or ");
+                let offsets = candidates.iter().map(|it| it.strftime("%:z").to_string());
+                let offsets = Vec::from_iter(offsets).join(" or ");
                 return Err(invalid(&format!(
                     "has a name that several zones use: write the offset, {offsets}"
                 )));
             }
         }
     };
-    let time_ms = u64::try_from(time.timestamp_millis()).map_err(|_| invalid("is before 1970"))?;
-    let local = time.to_rfc3339_opts(SecondsFormat::Millis, false);
+    let time_ms = time.timestamp().as_millisecond();
+    let time_ms = u64::try_from(time_ms).map_err(|_| invalid("is before 1970"))?;
+    let local = time.strftime("%Y-%m-%dT%H:%M:%S%.3f%:z");
     if time > *now {
         return Err(invalid(&format!("is in the future: it is read as {local}")));
     }
@@ -150,17 +148,19 @@ fn parse<Z: TimeZone>(flag: &str, text: &str, now: &DateTime<Z>) -> Result<(u64,
 }
 
 /// Seconds, as from `date +%s`, or milliseconds. A shorter number is more likely a revision.
-fn since_1970(text: &str) -> Option<DateTime<Utc>> {
+fn since_1970(text: &str) -> Option<Timestamp> {
     let text = text.trim_start_matches('@');
     match text.split('.').next()?.len() {
-        10 => DateTime::parse_from_str(text, "%s%.f").ok().map(|time| time.to_utc()),
-        13 => DateTime::from_timestamp_millis(text.parse().ok()?),
+        10 => Timestamp::UNIX_EPOCH
+            .checked_add(format!("{text}s").parse::<SignedDuration>().ok()?)
+            .ok(),
+        13 => Timestamp::from_millisecond(text.parse().ok()?).ok(),
         _ => None,
     }
 }
 
 /// Removes the weekday, the zone and Go's monotonic reading. Also returns the zone's possible offsets.
-fn split_zone(text: &str) -> (String, Vec<FixedOffset>) {
+fn split_zone(text: &str) -> (String, Vec<Offset>) {
     let (mut rest, mut named, mut numeric) = (Vec::new(), Vec::new(), None);
     for word in text.split_whitespace() {
         let word = &*without_utc(word);
@@ -173,11 +173,11 @@ fn split_zone(text: &str) -> (String, Vec<FixedOffset>) {
         let offsets = Vec::from_iter(ZONES.iter().filter(is_named).map(|(offset, _)| *offset));
         let is_name = !offsets.is_empty() && zone.is_empty();
         named.extend(offsets);
-        let offset = DateTime::parse_from_str(&format!("2000-01-01 00:00 {zone}"), "%F %R %#z");
-        match offset {
-            Ok(time) => numeric = Some(time.offset().local_minus_utc() / 60),
-            Err(_) if !zone.is_empty() => return (text.to_owned(), Vec::new()),
-            Err(_) => {}
+        match ["%z", "%:::z"].into_iter().find_map(|form| strtime::parse(form, zone).ok()?.offset())
+        {
+            Some(offset) => numeric = Some(offset.seconds() / 60),
+            None if !["", "z"].contains(&zone) => return (text.to_owned(), Vec::new()),
+            None => {}
         }
         let word = word.trim_end_matches(',');
         if !is_name && !word.is_empty() && !word.starts_with("m=") && !WEEKDAYS.contains(&word) {
@@ -185,7 +185,10 @@ fn split_zone(text: &str) -> (String, Vec<FixedOffset>) {
         }
     }
     let minutes = numeric.map_or(named, |offset| vec![offset]);
-    (rest.join(" "), minutes.into_iter().filter_map(|it| FixedOffset::east_opt(it * 60)).collect())
+    (
+        rest.join(" "),
+        minutes.into_iter().filter_map(|it| Offset::from_seconds(it * 60).ok()).collect(),
+    )
 }
 
 /// Turns `utc+2` and `gmt-3:30` into offsets. As in speech, and unlike in `TZ`, `+` is east.
@@ -203,31 +206,25 @@ fn without_utc(word: &str) -> String {
 }
 
 /// A date with a time, a date alone for its start, or a time of today. `now` is in the text's zone.
-fn without_zone(text: &str, now: NaiveDateTime) -> Option<NaiveDateTime> {
+fn without_zone(text: &str, now: DateTime) -> Option<DateTime> {
     let midnight = format!("{text} 00:00");
     CLOCKS.into_iter().find_map(|clock| {
-        let in_form = |text: &str, form: &str| {
-            NaiveDateTime::parse_from_str(text, &form.replace("CLOCK", clock)).ok()
-        };
-        let today = NaiveTime::parse_from_str(text, clock).map(|it| now.date().and_time(it));
+        let in_form =
+            |text: &str, form: &str| DateTime::strptime(form.replace("CLOCK", clock), text).ok();
+        let today = Time::strptime(clock, text).map(|it| now.date().to_datetime(it));
         let dated = FORMS.into_iter().find_map(|form| in_form(text, form));
         // The nearest, so that a time just ahead is refused, and not read as last year's.
         let in_year = |year| in_form(&format!("{year} {text}"), FORM_WITHOUT_YEAR);
         let years = [now.year() - 1, now.year()].into_iter().filter_map(in_year);
-        let nearest = years.min_by_key(|time| (*time - now).abs());
+        let nearest = years.min_by_key(|time| time.duration_since(now).abs());
         dated.or_else(|| in_form(&midnight, FORMS[0])).or(today.ok()).or(nearest)
     })
 }
 
-/// `10m ago`, `1h30m ago`, `2 days ago`.
-fn age(text: &str) -> Option<TimeDelta> {
-    let mut text = text.strip_suffix("ago")?.to_owned();
-    for (name, unit) in UNITS {
-        text = text.replace(&format!("{name}s"), unit).replace(name, unit);
-    }
-    text.retain(|character| character != ' ');
-    let nanoseconds = parse_duration(&text).ok()?;
-    (nanoseconds >= 0).then_some(TimeDelta::nanoseconds(nanoseconds))
+/// The negative duration of `10m ago`, `1h30m ago` or `2 days ago`.
+fn age(text: &str) -> Option<SignedDuration> {
+    let span: Span = text.ends_with("ago").then(|| text.parse().ok())??;
+    span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()
 }
 
 #[cfg(test)]
@@ -235,7 +232,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<(String, String), String> {
-        let now = DateTime::parse_from_rfc3339("2030-01-31T15:00:00+02:00").unwrap();
+        let now = "2030-01-31T15:00:00+02:00[+02:00]".parse().unwrap();
         let (time_ms, reading) = parse("to-time", text, &now).map_err(|failure| failure.message)?;
         Ok((format_time(time_ms), reading))
     }

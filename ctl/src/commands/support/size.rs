@@ -1,7 +1,8 @@
 //! Sizes in flags and in output.
 
+use instar_config::size;
+
 use crate::failure::Failure;
-use crate::size;
 
 /// The units of output, as powers of two.
 const UNITS: [(&str, u32); 4] = [("B", 0), ("KiB", 10), ("MiB", 20), ("GiB", 30)];

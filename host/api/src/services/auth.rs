@@ -14,8 +14,7 @@ use proto::instar::log::{EndedToken, SignOut};
 use proto::instar::v1::{SignOutRequest, SignOutResponse};
 
 use super::checks::check_metadata;
-use super::kv;
-use crate::admission::Rate;
+use super::request::Request;
 use crate::auth::passwords;
 use crate::auth::tokens::Login;
 use crate::backend::{AuthBackend, RequestError};
@@ -23,7 +22,7 @@ use crate::context::Service;
 use crate::grpc::decode::decode;
 use crate::grpc::method::AuthMethod;
 use crate::grpc::status::{Code, Status};
-use crate::grpc::wire::{self, EtcdRequest, Frame};
+use crate::grpc::wire::{EtcdRequest, Frame};
 use crate::identity::{self, Caller};
 use crate::limits;
 
@@ -79,9 +78,9 @@ pub(crate) async fn unary<C: AuthBackend>(
             (kind, message.clone())
         }
     };
-    let request = wire::etcd_request(kind, &message);
-    let admission = service.backend.admit(&request)?;
-    kv::serve(service, caller, kind, request, message.len(), admission, Rate::Uncounted).await
+    let request = Request::new(service, caller, kind, &message);
+    let admission = request.admit()?;
+    request.serve(admission).await
 }
 
 /// Rejects a non-root caller before spending CPU time on a hash. Catches up first, because the

@@ -6,7 +6,6 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures_util::future::{Either, maybe_done, select};
-use instar_apply::Wait;
 use instar_metrics::metrics;
 use instar_node::load::Stage;
 use instar_node::scheduler::WriteCost;
@@ -14,9 +13,9 @@ use instar_runtime::{Admission, Route};
 use proto::etcdserverpb::CompactionRequest;
 
 use super::checks::{check_metadata, check_stream_metadata};
-use super::{mount, quota, write_reads};
-use crate::admission::{self, Rate};
-use crate::backend::{KvBackend, ProcedureBackend, ReadResponse, RequestError};
+use super::request::{Request, query, read};
+use super::{mount, quota};
+use crate::backend::{KvBackend, ProcedureBackend};
 use crate::context::Service;
 use crate::grpc::call::{Disconnected, Responder, unless_disconnected};
 use crate::grpc::decode::{decode, streamed};
@@ -25,50 +24,112 @@ use crate::grpc::status::{Code, Status};
 use crate::grpc::wire::{self, EtcdRequest, Frame, InternalRequest};
 use crate::identity::{self, Caller};
 
-/// Serves a unary call.
+/// Serves a unary call that applications make.
 pub(crate) async fn unary<C: ProcedureBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
     message: &Bytes,
 ) -> Result<Frame, Status> {
-    let kind = match method {
-        Method::Put => EtcdRequest::Put,
-        Method::DeleteRange => EtcdRequest::DeleteRange,
-        Method::Txn => EtcdRequest::Txn,
-        Method::Alarm => EtcdRequest::Alarm,
-        _ => EtcdRequest::Range,
+    match method {
+        Method::Put => put(service, caller, message).await,
+        Method::DeleteRange => change(service, caller, EtcdRequest::DeleteRange, message).await,
+        Method::Txn => change(service, caller, EtcdRequest::Txn, message).await,
+        // Boxed, here and below, to keep the future of the common requests small.
+        Method::Alarm => Box::pin(alarm(service, caller, message)).await,
+        _ => range(service, caller, message).await,
+    }
+}
+
+async fn put<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    check_metadata(service, caller, false)?;
+    if let Some(mount) = mount::of_put(service, message) {
+        return Box::pin(mount::put(service, caller, mount, message)).await;
+    }
+    let rejection = match put_key(service, caller, message).await {
+        Err(status) if status.code == Code::FailedPrecondition as u32 => status,
+        stored => return stored,
     };
-    let request = wire::etcd_request(kind, message);
-    let admitted = if kind == EtcdRequest::Put && wire::is_plain_put(message) {
-        // The state machine would decide the same, and asking it takes a microsecond.
-        Ok(Admission { route: Route::Write, heavy: false })
+    // This member may have learnt of a mount while it applied the put. A rejected entry has no effect,
+    // so the put is repeated as a call, which can wait.
+    let mount = mount::of_put(service, message).ok_or(rejection)?;
+    Box::pin(mount::put(service, caller, mount, message)).await
+}
+
+async fn put_key<C: KvBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let mut request = Request::new(service, caller, EtcdRequest::Put, message);
+    let _claim;
+    (_claim, request.rate) = quota::check(service, caller, EtcdRequest::Put, message).await?;
+    // The state machine would admit a plain put, and asking it takes a microsecond.
+    let cost = if wire::is_plain_put(message) {
+        WriteCost::NONE
     } else {
-        service.backend.admit(&request)
+        request.cost(request.admit()?).await?
     };
-    let is_local_range =
-        |admission: &Admission| kind == EtcdRequest::Range && admission.route == Route::LocalRead;
-    let for_learners = admitted.as_ref().is_ok_and(is_local_range);
+    request.propose(cost).await
+}
+
+/// Serves a delete or a transaction.
+async fn change<C: KvBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    kind: EtcdRequest,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    check_metadata(service, caller, false)?;
+    let mut request = Request::new(service, caller, kind, message);
+    let _claim;
+    (_claim, request.rate) = quota::check(service, caller, kind, message).await?;
+    let admission = request.admit()?;
+    request.serve(admission).await
+}
+
+async fn range<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let request = wire::etcd_request(EtcdRequest::Range, message);
+    let admitted = service.backend.admit(&request);
+    let for_learners = admitted.as_ref().is_ok_and(|it| it.route == Route::LocalRead);
     check_metadata(service, caller, for_learners)?;
-    if kind == EtcdRequest::Put {
-        return put(service, caller, message, request, admitted).await;
+    let admission = admitted?;
+    // The mounts must be as recent as the keys.
+    if admission.route == Route::Read {
+        caller.account.time(Stage::Raft, pin!(service.backend.read_index())).await?;
     }
-    let (_claim, rate) = quota::check(service, caller, kind, message).await?;
-    let mut admission = admitted?;
-    if kind == EtcdRequest::Range {
-        // The mounts must be as recent as the keys.
-        if std::mem::replace(&mut admission.route, Route::LocalRead) == Route::Read {
-            caller.account.time(Stage::Raft, pin!(service.backend.read_index())).await?;
-        }
-        if let Some(mount) = mount::of_get(service, message) {
-            // Boxed, like the call below, to keep the future small for other keys.
-            return Box::pin(mount::get(service, caller, mount, message)).await;
+    match mount::of_get(service, message) {
+        Some(mount) => Box::pin(mount::get(service, caller, mount, message)).await,
+        None => {
+            query(service, caller, request, Admission { route: Route::LocalRead, ..admission })
+                .await
         }
     }
-    if kind == EtcdRequest::Alarm && hides_lost_writes(caller) {
-        return Box::pin(alarm_for_etcd_tools(service, caller, request, admission, rate)).await;
+}
+
+async fn alarm<C: KvBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    check_metadata(service, caller, false)?;
+    let request = Request::new(service, caller, EtcdRequest::Alarm, message);
+    let admission = request.admit()?;
+    if !hides_lost_writes(caller) {
+        return request.serve(admission).await;
     }
-    serve(service, caller, kind, request, message.len(), admission, rate).await
+    let (revision, body) = request.response(admission).await?;
+    let mut response = decode::<proto::etcdserverpb::AlarmResponse>(&body)?;
+    response.alarms.retain(|alarm| alarm.alarm != proto::AlarmKind::LostWrites.number());
+    Ok(service.response(revision, &response))
 }
 
 /// Tools on etcd's Go client take any alarm for an unhealthy member: `etcdctl endpoint health` fails as a probe,
@@ -76,76 +137,6 @@ pub(crate) async fn unary<C: ProcedureBackend>(
 pub(super) fn hides_lost_writes(caller: Caller<'_>) -> bool {
     let user_agent = caller.headers.get(http::header::USER_AGENT).and_then(|it| it.to_str().ok());
     user_agent.is_some_and(|it| it.contains("grpc-go"))
-}
-
-async fn alarm_for_etcd_tools<C: KvBackend>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-    request: Bytes,
-    admission: Admission,
-    rate: Rate,
-) -> Result<Frame, Status> {
-    let (revision, body) = if admission.route == Route::Write {
-        let written = admission::write(service, caller, request, WriteCost::NONE, rate).await?;
-        (written.revision, written.body)
-    } else {
-        let response = read(service, caller, request, admission).await?;
-        (response.revision, response.body)
-    };
-    let mut response = decode::<proto::etcdserverpb::AlarmResponse>(&body)?;
-    response.alarms.retain(|alarm| alarm.alarm != proto::AlarmKind::LostWrites.number());
-    Ok(service.response(revision, &response))
-}
-
-async fn put<C: ProcedureBackend>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-    message: &Bytes,
-    request: Bytes,
-    admitted: Result<Admission, RequestError>,
-) -> Result<Frame, Status> {
-    let kind = EtcdRequest::Put;
-    let mount = match mount::of_put(service, message) {
-        Some(mount) => admitted.map(|_| mount)?,
-        None => {
-            let (_claim, rate) = quota::check(service, caller, kind, message).await?;
-            let cost = admission::cost(service, caller, &request, admitted?).await?;
-            match propose(service, caller, kind, request, message.len(), cost, rate).await {
-                // This member has learnt of the mount while it applied the put.
-                Err(status) if Wait::parse(status.code, &status.message).is_some() => {
-                    mount::of_put(service, message).ok_or(status)?
-                }
-                result => return result,
-            }
-        }
-    };
-    let again = || {
-        let request = wire::etcd_request(kind, message);
-        propose(service, caller, kind, request, message.len(), WriteCost::Call, Rate::Uncounted)
-    };
-    Box::pin(mount::put(service, caller, mount, message, again)).await
-}
-
-/// Serves an admitted request. `message_bytes` is the size of the client's message.
-pub(crate) async fn serve<C: KvBackend>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-    kind: EtcdRequest,
-    request: Bytes,
-    message_bytes: usize,
-    admission: Admission,
-    rate: Rate,
-) -> Result<Frame, Status> {
-    match admission.route {
-        Route::Write => {
-            let cost = admission::cost(service, caller, &request, admission).await?;
-            if write_reads::may_be_too_large(service, cost) {
-                Box::pin(write_reads::check(service, caller, &request)).await?;
-            }
-            propose(service, caller, kind, request, message_bytes, cost, rate).await
-        }
-        Route::Read | Route::LocalRead => query(service, caller, request, admission).await,
-    }
 }
 
 /// Serves the unary calls that operators make.
@@ -163,63 +154,6 @@ pub(crate) async fn unary_admin<C: ProcedureBackend>(
     }
 }
 
-async fn propose<C: KvBackend>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-    kind: EtcdRequest,
-    request: Bytes,
-    message_bytes: usize,
-    cost: WriteCost,
-    rate: Rate,
-) -> Result<Frame, Status> {
-    let bytes = wire::raft_request_bytes(kind, message_bytes, service.settings.member_id);
-    if bytes > service.settings.max_request_bytes as usize {
-        // As in etcd, an invalid token is reported first.
-        identity::principal(service, caller).await?;
-        return Err(Status::new(Code::InvalidArgument, "etcdserver: request is too large"));
-    }
-    let proposed = admission::write(service, caller, request, cost, rate).await?;
-    Ok(respond(service, caller, proposed.revision, proposed.body))
-}
-
-pub(super) fn respond<C: KvBackend>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-    revision: u64,
-    body: Bytes,
-) -> Frame {
-    let frame = Frame::response(&service.header(revision), &body);
-    let mut notes = caller.account.notes();
-    notes.revision = revision;
-    notes.response = body;
-    frame
-}
-
-/// Runs a query once the state is recent enough and the client's backlog is below the limit. The
-/// caller is authenticated only then, because users and permissions may just have changed.
-pub(super) async fn read<C: KvBackend>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-    request: Bytes,
-    admission: Admission,
-) -> Result<ReadResponse, Status> {
-    if admission.route == Route::Read {
-        caller.account.time(Stage::Raft, pin!(service.backend.read_index())).await?;
-    }
-    admission::read(service, caller, request, admission.heavy).await
-}
-
-pub(crate) async fn query<C: KvBackend>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-    request: Bytes,
-    admission: Admission,
-) -> Result<Frame, Status> {
-    let response = read(service, caller, request, admission).await?;
-    let frame = respond(service, caller, response.revision, response.body);
-    Ok(if admission.heavy { frame.scheduled() } else { frame })
-}
-
 /// Responds when the compaction is applied or, if it is `physical`, when this member has removed
 /// the data.
 async fn compact<C: KvBackend>(
@@ -229,12 +163,9 @@ async fn compact<C: KvBackend>(
 ) -> Result<Frame, Status> {
     let compaction = decode::<CompactionRequest>(message)?;
     check_metadata(service, caller, false)?;
-    let kind = EtcdRequest::Compaction;
-    let request = wire::etcd_request(kind, message);
-    service.backend.admit(&request)?;
-    let frame =
-        propose(service, caller, kind, request, message.len(), WriteCost::NONE, Rate::Uncounted)
-            .await?;
+    let request = Request::new(service, caller, EtcdRequest::Compaction, message);
+    request.admit()?;
+    let frame = request.propose(WriteCost::NONE).await?;
     if compaction.physical {
         service.backend.compacted(compaction.revision).await?;
     }

@@ -12,10 +12,10 @@ use proto::etcdserverpb as pb;
 use proto::instar::kv::auth_check::Right;
 
 use super::checks::check_metadata;
-use super::kv;
 use super::quota;
+use super::request::{Request, query};
 use crate::accounting::{self, Ended};
-use crate::admission::{self, Rate};
+use crate::admission;
 use crate::backend::LeaseBackend;
 use crate::context::Service;
 use crate::grpc::call::Disconnected;
@@ -42,19 +42,17 @@ pub(crate) async fn unary<C: LeaseBackend>(
         Method::LeaseRevoke => {
             let revoke = decode::<pb::LeaseRevokeRequest>(message)?;
             check_metadata(service, caller, false)?;
-            let request = wire::etcd_request(EtcdRequest::LeaseRevoke, message);
-            let admission = service.backend.admit(&request)?;
+            let request = Request::new(service, caller, EtcdRequest::LeaseRevoke, message);
+            let admission = request.admit()?;
             accounting::note_revoked_lease(service, caller, revoke.id).await?;
-            let kind = EtcdRequest::LeaseRevoke;
-            kv::serve(service, caller, kind, request, message.len(), admission, Rate::Uncounted)
-                .await
+            request.serve(admission).await
         }
         Method::LeaseTimeToLive => time_to_live(service, caller, message).await,
         _ => {
             let request = wire::internal_request(InternalRequest::LeaseLeases, message);
             let admission = service.backend.admit(&request)?;
             check_metadata(service, caller, false)?;
-            kv::query(service, caller, request, admission).await
+            query(service, caller, request, admission).await
         }
     }
 }
@@ -74,14 +72,14 @@ async fn grant<C: LeaseBackend>(
         grant.id = rand::random::<i64>() & i64::MAX;
     }
     grant.ttl = grant.ttl.max(service.settings.minimum_lease_ttl_s);
-    let request = wire::etcd_request(kind, &grant.encode_to_vec());
-    let admission = service.backend.admit(&request);
+    let mut request = Request::new(service, caller, kind, &grant.encode_to_vec());
+    request.rate = rate;
+    let admission = request.admit();
     if admission.is_err() {
         // etcd reports an invalid grant only to authenticated clients.
         identity::require_authenticated(service, caller).await?;
     }
-    let bytes = grant.encoded_len();
-    let granted = kv::serve(service, caller, kind, request, bytes, admission?, rate).await?;
+    let granted = request.serve(admission?).await?;
     service.load.leases.granted(grant.id, caller.known_source().row("Lease/LeaseGrant"));
     Ok(granted)
 }

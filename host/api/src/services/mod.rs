@@ -24,6 +24,7 @@ pub(crate) mod plan;
 pub(crate) mod procedure;
 pub(crate) mod quota;
 pub(crate) mod reflection;
+mod request;
 mod tenant_status;
 pub(crate) mod tenants;
 mod waiting;

@@ -15,12 +15,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use instar_apply::{Fields, LiveQuery, Mount, Target, Via, call_result};
+use instar_node::scheduler::WriteCost;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::instar::kv::KeyRange;
 use proto::instar::kv::auth_check::Right;
 use proto::instar::v1::{CallModuleRequest, QueryModuleRequest};
 
+use super::request::Request;
 use super::waiting::{Call, Ended, Needs};
 use super::{procedure, quota};
 use crate::admission;
@@ -28,7 +30,7 @@ use crate::backend::{ProcedureBackend, RequestError};
 use crate::context::Service;
 use crate::grpc::decode::decode;
 use crate::grpc::status::{Code, Status};
-use crate::grpc::wire::Frame;
+use crate::grpc::wire::{EtcdRequest, Frame};
 use crate::identity::{self, Caller};
 
 /// `key` of a PutRequest or RangeRequest, and `range_end` of the latter.
@@ -57,16 +59,17 @@ fn path<'a>(key: &'a [u8], mount: &Mount) -> Result<&'a [u8], Status> {
     key.strip_prefix(mount.prefix.as_bytes()).ok_or_else(|| invalid("the request has two keys"))
 }
 
-/// Serves a call. `propose` puts the client's request into the log.
+/// Serves a call.
 ///
 /// Like a call through the Module service, it may free space, so the quota does not reject it.
-pub(super) async fn put<C: ProcedureBackend, F: Future<Output = Result<Frame, Status>>>(
+pub(super) async fn put<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     mount: Mount,
     message: &Bytes,
-    propose: impl Fn() -> F,
 ) -> Result<Frame, Status> {
+    let entry = || Request::new(service, caller, EtcdRequest::Put, message);
+    entry().admit()?;
     let put: pb::PutRequest = decode(message)?;
     let name = path(&put.key, &mount)?;
     Target::parse(name).map_err(RequestError::Rejected)?;
@@ -77,7 +80,7 @@ pub(super) async fn put<C: ProcedureBackend, F: Future<Output = Result<Frame, St
     // Without its mount, a call that has waited would be stored as a key.
     let propose = || {
         let is_mounted = service.backend.mount_of(&put.key).as_ref() == Some(&mount);
-        let proposal = if is_mounted { Some(propose()) } else { None };
+        let proposal = if is_mounted { Some(entry().propose(WriteCost::Call)) } else { None };
         async {
             let unmounted = "instar: the module was unmounted while the call waited";
             proposal.ok_or_else(|| Status::new(Code::FailedPrecondition, unmounted))?.await

@@ -93,7 +93,7 @@ pub(crate) async fn apply<C: ProcedureBackend>(
     let request = wire::etcd_request(EtcdRequest::Txn, &validated);
     drop(validated);
     let written = admission::write(service, caller, request, cost, rate).await?;
-    Ok(super::kv::respond(service, caller, written.revision, written.body))
+    Ok(super::request::respond(service, caller, written.revision, written.body))
 }
 
 /// Checks the caller, and waits for the memory that the plan takes and for the latest mounts.

@@ -7,7 +7,8 @@ use proto::instar::v1 as pb;
 use proto::instar::v1::change_tenant_request::Action;
 
 use super::checks::check_metadata;
-use super::{kv, tenant_status};
+use super::request::{query, read};
+use super::tenant_status;
 use crate::admission::{self, Rate};
 use crate::backend::{IdentityBackend, KvBackend, LoadBackend};
 use crate::context::Service;
@@ -59,9 +60,9 @@ pub(crate) async fn list<C: KvBackend + LoadBackend>(
     let admission = service.backend.admit(&request)?;
     check_metadata(service, caller, false)?;
     if !decode::<pb::ListTenantsRequest>(message)?.with_status {
-        return kv::query(service, caller, request, admission).await;
+        return query(service, caller, request, admission).await;
     }
-    let response = kv::read(service, caller, request, admission).await?;
+    let response = read(service, caller, request, admission).await?;
     let mut listed = pb::ListTenantsResponse {
         has_status: true,
         limits_modules: true,

@@ -411,9 +411,7 @@ async fn public_client_listener_stops_uploads_on_every_listener() {
                 let console = String::from_utf8_lossy(&console);
                 let mut responses = vec![&*grpc];
                 // The console offers only what its pages call.
-                if name.starts_with("Plans/")
-                    || matches!(name, "Module/Discard" | "Module/Preview" | "Module/Rollback")
-                {
+                if name.starts_with("Plans/") || name == "Module/Preview" {
                     assert!(console.contains("no such path"), "{console}");
                 } else {
                     responses.push(&console);

@@ -39,8 +39,7 @@ fn chosen(slot: &pb::ModuleSlot) -> ModuleRollback {
 /// A hash of the module's component, grants, failure policy and settings. The log contains such
 /// hashes, so the function must never change.
 pub fn settings_version(slot: &pb::ModuleSlot) -> String {
-    let digest = component_digest(&chosen(slot).encode_to_vec());
-    format!("{:016x}", u64::from_be_bytes(std::array::from_fn(|at| digest[at])))
+    hex::encode(&component_digest(&chosen(slot).encode_to_vec())[..8])
 }
 
 /// Rejects a change that was made for other settings. A module that is not installed has the empty

@@ -55,10 +55,9 @@ impl Wait {
 
 /// Decodes the first `limit` bytes.
 fn from_hex(text: &str, limit: usize) -> Option<Vec<u8>> {
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    let digit = |digit: u8| char::from(digit).to_digit(16);
-    let byte = |[high, low]: &[u8; 2]| Some((digit(*high)? * 16 + digit(*low)?) as u8);
-    pairs.iter().take(limit).map(byte).collect()
+    let has_whole_bytes = text.len().is_multiple_of(2);
+    let digits = text.as_bytes().get(..limit.saturating_mul(2)).unwrap_or(text.as_bytes());
+    hex::decode(digits).ok().filter(|_| has_whole_bytes)
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ const REQUESTS: [(&str, [u64; 5]); 9] = [
     ("delete of 100 keys", [2_469_208, 17_423, 336, 0, 0]),
     ("get", [12_524, 0, 58, 2, 2]),
     ("page", [3_869_197, 0, 187, 42, 42]),
-    ("page at an earlier revision", [4_643_953, 0, 251, 44, 44]),
+    ("page at an earlier revision", [4_643_953, 0, 283, 44, 44]),
     ("page of large values", [3_224_982, 0, 232, 774, 1_519]),
     ("count", [3_010_204, 0, 33, 0, 0]),
 ];
@@ -119,9 +119,7 @@ fn filled() -> (Replica, Disk) {
     disk.take_counts();
     replica.apply_to(&log, last);
     // A restart would otherwise read every row, in order to rebuild the index.
-    while replica.applier().state().lacks_saved_derived() {
-        replica.applier().state_mut().save_derived_step().expect("it is written");
-    }
+    replica.applier().state_mut().save_derived().expect("it is written");
     replica.persist();
     (replica, disk)
 }

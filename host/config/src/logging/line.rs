@@ -4,7 +4,7 @@
 use std::error::Error;
 use std::fmt::{Debug, Write};
 
-use time::OffsetDateTime;
+use jiff::Timestamp;
 use tracing::Event;
 use tracing::field::{Field, Visit};
 
@@ -35,7 +35,7 @@ impl Line {
     }
 
     /// Renders the line, including its newline.
-    pub(super) fn render(&self, level: LogLevel, now: OffsetDateTime, format: LogFormat) -> String {
+    pub(super) fn render(&self, level: LogLevel, now: Timestamp, format: LogFormat) -> String {
         let level = match level {
             LogLevel::Debug => "debug",
             LogLevel::Info => "info",
@@ -192,17 +192,8 @@ fn caller(file: &str, line: u32) -> String {
 }
 
 /// `2006-01-02T15:04:05.000000Z`, always in UTC.
-pub(super) fn timestamp(now: OffsetDateTime) -> String {
-    format!(
-        "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:06}Z",
-        now.year(),
-        u8::from(now.month()),
-        now.day(),
-        now.hour(),
-        now.minute(),
-        now.second(),
-        now.microsecond()
-    )
+pub(super) fn timestamp(now: Timestamp) -> String {
+    format!("{now:.6}")
 }
 
 #[cfg(test)]
@@ -237,7 +228,7 @@ mod tests {
 
     #[test]
     fn lines_match_the_zap_format() {
-        let now = OffsetDateTime::from_unix_timestamp_nanos(1_795_413_041_936_305_999).unwrap();
+        let now = Timestamp::from_nanosecond(1_795_413_041_936_305_999).unwrap();
         let mut line = line();
         let json = line.render(LogLevel::Info, now, LogFormat::Json);
         assert_eq!(
@@ -261,7 +252,7 @@ mod tests {
         let text = "a\nb\rc\u{1b}[2J\u{85}\u{2028}\td\u{e9}";
         let fields = format!("\"key\":{}", quoted(text));
         let line = Line { message: text.to_owned(), fields, ..line() };
-        let render = |format| line.render(LogLevel::Warn, OffsetDateTime::UNIX_EPOCH, format);
+        let render = |format| line.render(LogLevel::Warn, Timestamp::UNIX_EPOCH, format);
         let console = render(LogFormat::Console);
         assert_eq!(
             console.split('\t').nth(3),

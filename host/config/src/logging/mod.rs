@@ -66,7 +66,7 @@ pub fn set_up(config: &LogConfig) -> Result<Flusher, LogError> {
 
 /// The time that was `ago` before now, in the format of the log.
 pub fn time_before(ago: Duration) -> String {
-    line::timestamp(time::OffsetDateTime::now_utc() - ago)
+    line::timestamp(jiff::Timestamp::now() - ago)
 }
 
 /// Logs the notices and warnings from parsing the configuration.
@@ -220,7 +220,7 @@ impl Subscriber for Log {
             level => level,
         };
         if level >= self.level {
-            let now = time::OffsetDateTime::now_utc();
+            let now = jiff::Timestamp::now();
             self.writer.write(line.render(level, now, self.format));
         }
     }

@@ -11,14 +11,15 @@ use std::thread::JoinHandle;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use time::{Duration, OffsetDateTime};
+use jiff::civil::DateTime;
+use jiff::{SignedDuration, Timestamp};
 
 use crate::LogRotation;
 
 const PRIVATE: u32 = 0o600;
 
-/// The format of the timestamp in a rotated file's name. It sorts chronologically as text.
-const TIME_SHAPE: &str = "0000-00-00T00-00-00.000";
+/// The time in the name of a rotated file, as in etcd.
+const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 const COMPRESSED: &str = ".gz";
 
 /// A log file. Each write must consist of whole lines.
@@ -45,11 +46,11 @@ impl RotatingFile {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        let mut now = OffsetDateTime::now_utc();
+        let mut now = Timestamp::now();
         let backups = Backups::of(&self.path);
         let taken = backups.files()?;
         while taken.iter().any(|(time, _)| *time == timestamp(now)) {
-            now += Duration::MILLISECOND;
+            now += SignedDuration::from_millis(1);
         }
         fs::rename(&self.path, backups.path_at(now))?;
         self.file = append_to(&self.path)?;
@@ -121,7 +122,7 @@ impl Backups {
         }
     }
 
-    fn path_at(&self, time: OffsetDateTime) -> PathBuf {
+    fn path_at(&self, time: Timestamp) -> PathBuf {
         self.directory.join(format!("{}{}{}", self.prefix, timestamp(time), self.suffix))
     }
 
@@ -145,9 +146,10 @@ impl Backups {
     }
 
     /// Removes files that exceed the count or age limit, and compresses the others.
-    fn clear(&self, rotation: &LogRotation, now: OffsetDateTime) -> io::Result<()> {
+    fn clear(&self, rotation: &LogRotation, now: Timestamp) -> io::Result<()> {
         let days = i64::try_from(rotation.max_age_days).unwrap_or(i64::MAX);
-        let oldest = now.checked_sub(Duration::days(days.min(100_000))).map(timestamp);
+        let oldest =
+            now.checked_sub(SignedDuration::from_hours(24 * days.min(100_000))).ok().map(timestamp);
         for (number, (time, path)) in (1..).zip(self.files()?) {
             let is_old = days > 0 && oldest.as_ref().is_some_and(|oldest| time < *oldest);
             if is_old || (rotation.max_backups > 0 && number > rotation.max_backups) {
@@ -171,25 +173,13 @@ fn compress(path: &Path) -> io::Result<()> {
     fs::remove_file(path)
 }
 
-fn timestamp(time: OffsetDateTime) -> String {
-    format!(
-        "{:04}-{:02}-{:02}T{:02}-{:02}-{:02}.{:03}",
-        time.year(),
-        u8::from(time.month()),
-        time.day(),
-        time.hour(),
-        time.minute(),
-        time.second(),
-        time.millisecond()
-    )
+fn timestamp(time: Timestamp) -> String {
+    time.strftime(TIME_FORMAT).to_string()
 }
 
 fn is_timestamp(text: &str) -> bool {
-    let fits = |(shape, byte): (u8, u8)| match shape {
-        b'0' => byte.is_ascii_digit(),
-        other => byte == other,
-    };
-    text.len() == TIME_SHAPE.len() && TIME_SHAPE.bytes().zip(text.bytes()).all(fits)
+    let time = DateTime::strptime(TIME_FORMAT, text);
+    time.is_ok_and(|time| time.strftime(TIME_FORMAT).to_string() == text)
 }
 
 #[cfg(test)]
@@ -236,9 +226,9 @@ mod tests {
     fn old_files_are_removed() {
         let directory = tempfile::tempdir().unwrap();
         let backups = Backups::of(&directory.path().join("log"));
-        let now = OffsetDateTime::now_utc();
+        let now = Timestamp::now();
         for days in [0, 2, 4] {
-            fs::write(backups.path_at(now - Duration::days(days)), "").unwrap();
+            fs::write(backups.path_at(now - SignedDuration::from_hours(24 * days)), "").unwrap();
         }
         let three_days =
             LogRotation { max_bytes: 1, max_age_days: 3, max_backups: 0, compress: false };

@@ -74,10 +74,8 @@ enum ContentError {
     /// The first line of the parser's message.
     #[error("{0}")]
     Yaml(String),
-    #[error("invalid UTF-8")]
-    NotUnicode,
-    #[error("invalid UTF-16")]
-    NotUtf16,
+    #[error("invalid {0}")]
+    Encoding(&'static str),
     #[error("it is not a mapping of keys to values; write `key: value`")]
     NotAMapping,
     #[error("line {0}: {1}")]
@@ -114,27 +112,14 @@ pub(super) fn read(path: &str) -> Result<(FlagValues, Vec<Notice>), ConfigError>
     Ok((given, notices))
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark, as Windows tools write it.
-fn decode(content: &[u8]) -> Result<String, ContentError> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| match content.as_chunks() {
-        (units, []) => {
-            char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
-        }
-        _ => None,
-    };
-    match content {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes).ok_or(ContentError::NotUtf16),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes).ok_or(ContentError::NotUtf16),
-        _ => str::from_utf8(content).map(str::to_owned).map_err(|error| {
-            let line = content[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-            ContentError::NotUnicode.at(line as u64)
-        }),
-    }
-}
-
 fn parse(content: &[u8]) -> Result<(FlagValues, Vec<Notice>), ContentError> {
-    let text = decode(content)?;
-    let text = text.trim_start_matches('\u{feff}');
+    // A byte order mark selects UTF-16, as Windows tools write it.
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(content);
+    if is_malformed {
+        let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+        return Err(ContentError::Encoding(encoding.name()).at(valid.split('\n').count() as u64));
+    }
+    let text = &*text;
     let (mut given, mut notices) = (FlagValues::from_file(), Vec::new());
     let mut bytes = text.as_bytes();
     let mut documents = serde_saphyr::read_with_options(&mut bytes, options());
@@ -258,7 +243,10 @@ fn set(
     let wrong_type = |wanted: &'static str| {
         Err(ContentError::Type { found: type_of(value), key: flag.name, wanted })
     };
-    let is_integer = matches!(flag.kind, Kind::Unsigned32 | Kind::Unsigned64 | Kind::Signed64);
+    let is_integer = matches!(
+        flag.kind,
+        Kind::Unsigned32 | Kind::Unsigned64 | Kind::Signed64 | Kind::Size | Kind::SignedSize
+    );
     let text = match (flag.kind, value, integer(value)) {
         (_, Tree::Null, _) => return Ok(()),
         (Kind::Duration, _, Some(number)) => format!("{number}ns"),

@@ -178,18 +178,18 @@ pub(super) static FLAGS: &[Flag] = &[
     flag(
         "cache-bytes",
         Member,
-        Unsigned64,
+        Kind::Size,
         "0",
-        "Total size (in bytes) of the caches for the database, the Raft log and watch events. At \
+        "Total size, such as 64MiB, of the caches for the database, the Raft log and watch events. At \
          least 8 MiB. 0 means 12 MiB for a small store, and for a large one up to 39 MiB, or \
          less under a low memory limit.",
     ),
     flag(
         "memory-limit-bytes",
         Member,
-        Unsigned64,
+        Kind::Size,
         "0",
-        "The memory (in bytes) for which the server sizes its caches and the requests and \
+        "The memory, such as 512MiB, for which the server sizes its caches and the requests and \
          responses in flight. It does not enforce it. 0 means the container's (cgroup's) limit.",
     ),
     flag(
@@ -261,9 +261,9 @@ pub(super) static FLAGS: &[Flag] = &[
     flag(
         "quota-backend-bytes",
         Member,
-        Signed64,
+        Kind::SignedSize,
         "0",
-        "Database size (in bytes) above which only reads and deletes are accepted. 0 means 2 \
+        "Database size, such as 8GiB, above which only reads and deletes are accepted. 0 means 2 \
          GiB, and a negative value means no limit.",
     ),
     flag(
@@ -276,9 +276,9 @@ pub(super) static FLAGS: &[Flag] = &[
     flag(
         "max-request-bytes",
         Member,
-        Unsigned64,
+        Kind::Size,
         "1572864",
-        "Maximum size of a client request in bytes. More than 66060288 (63 MiB) counts as that.",
+        "Maximum size of a client request, such as 10MiB. More than 66060288 (63 MiB) counts as that.",
     ),
     Flag {
         shown_default: "4294967295",

@@ -72,7 +72,9 @@ fn cache_size_is_validated() {
     assert_eq!(shares(crate::Caches::default()), (6 << 20..=24 << 20, 3 << 19, 3 << 19));
     let too_small = "--cache-bytes[512] is too small; write at least 8388608, or 0 for the default";
     assert_eq!(rejection(&["--cache-bytes=512"]), (too_small.to_owned(), 1));
-    assert_eq!(rejection(&["--cache-bytes=1GiB"]).1, 2);
+    assert_eq!(config(&["--cache-bytes=16MiB"]).caches, caches);
+    assert_eq!(config(&["--quota-backend-bytes=8GiB"]).quota_backend_bytes, 8 << 30);
+    assert_eq!(rejection(&["--cache-bytes=400m"]).1, 2);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use super::duration::parse_duration;
 use super::url::{self, Url, UrlError};
+use crate::size::{self, SizeError};
 
 /// The type of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,6 +13,9 @@ pub(super) enum Kind {
     Unsigned32,
     Unsigned64,
     Signed64,
+    /// A number of bytes: an integer as Go reads it, or one with a unit.
+    Size,
+    SignedSize,
     /// URLs separated by commas.
     Urls,
     /// Origins for CORS: URLs separated by commas, or `*`.
@@ -63,6 +67,8 @@ enum Problem {
     OutOfRange,
     #[error(transparent)]
     Url(#[from] UrlError),
+    #[error(transparent)]
+    Size(#[from] SizeError),
     #[error("invalid value, the choices are {}", .0.join(", "))]
     Choice(Vec<&'static str>),
     #[error("missing bool value for {0}")]
@@ -97,6 +103,7 @@ impl Kind {
             Kind::Signed64 => "; write a whole number",
             Kind::Duration => "; write numbers with their units, like 300ms or 1m30s",
             Kind::FeatureGates => "; write name=true with the name of one of etcd's gates",
+            Kind::Size | Kind::SignedSize => "",
             Kind::Text | Kind::Urls | Kind::Origins | Kind::LogLevel | Kind::Choice(_) => "",
         }
     }
@@ -108,8 +115,13 @@ impl Kind {
             Kind::Unsigned32 => parse_unsigned(text, u64::from(u32::MAX)).map(Value::Unsigned),
             Kind::Unsigned64 => parse_unsigned(text, u64::MAX).map(Value::Unsigned),
             Kind::Signed64 => parse_signed(text).map(Value::Signed),
+            Kind::Size => {
+                Ok(Value::Unsigned(parse_unsigned(text, u64::MAX).or_else(|_| size::parse(text))?))
+            }
+            Kind::SignedSize => parse_signed(text)
+                .or_else(|_| size::parse(text)?.try_into().map_err(|_| Problem::OutOfRange))
+                .map(Value::Signed),
             Kind::Urls if text.is_empty() => Ok(Value::Urls(Vec::new())),
-            // Go accepts negative durations, but no flag has a use for them.
             // etcd accepts a negative duration, and treats it like 0.
             Kind::Duration => parse_duration(text)
                 .ok()

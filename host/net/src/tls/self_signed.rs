@@ -5,12 +5,12 @@ use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use instar_config::{CertificateFiles, SelfSigned};
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
 };
-use time::{Duration, OffsetDateTime};
 
 use super::CertificateError;
 
@@ -34,10 +34,10 @@ fn generate(wanted: &SelfSigned, files: &CertificateFiles) -> io::Result<()> {
     params.distinguished_name.push(DnType::OrganizationName, "etcd");
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    params.not_before = OffsetDateTime::now_utc();
-    let validity = Duration::days(365 * i64::from(wanted.validity_years));
+    params.not_before = SystemTime::now().into();
+    let validity = Duration::from_hours(24 * 365 * u64::from(wanted.validity_years));
     // If the date overflows, keep rcgen's far-future default.
-    let not_after = params.not_before.checked_add(validity);
+    let not_after = validity.try_into().ok().and_then(|it| params.not_before.checked_add(it));
     params.not_after = not_after.unwrap_or(params.not_after);
     tracing::warn!(
         "certificate-validity-bound-not-after" = %params.not_after,

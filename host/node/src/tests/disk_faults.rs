@@ -53,7 +53,7 @@ impl Stall {
     }
 }
 
-impl instar_storage::testing::StorageBackend for StallingFile {
+impl instar_storage::testing::Backend for StallingFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.image.lock().len() as u64)
     }

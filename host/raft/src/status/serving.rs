@@ -226,7 +226,8 @@ mod tests {
             let lacks_entries = disk_stall.is_some() || lack_of_space.is_some() || is_left_out;
             let others_serve = is_left_out || *role == Role::Follower(LeaderReport::Serves);
             let lacks_state = conditions.out_of_service().is_some();
-            let sends_away = others_serve && (lacks_entries || lacks_state);
+            let sends_away =
+                others_serve && (lacks_entries || lacks_state || conditions.is_compiling);
             let is_leader = matches!(role, Role::Leader { .. });
 
             let context = format!("{conditions:?} gives {serving:?}");

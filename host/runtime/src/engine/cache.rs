@@ -239,15 +239,12 @@ pub(crate) fn sweep(folder: &Path, keep: impl Fn(&[u8; 32]) -> bool) -> io::Resu
 
 /// The component that a file in a cache directory belongs to, judging by its name.
 pub(crate) fn component_of(name: &str) -> Option<[u8; 32]> {
-    let hash = name.split('-').next()?;
-    let byte = |at| u8::from_str_radix(hash.get(at..at + 2)?, 16).ok();
-    let bytes: Option<Vec<u8>> = (0..hash.len()).step_by(2).map(byte).collect();
-    bytes?.try_into().ok()
+    hex::decode(name.split('-').next()?).ok()?.try_into().ok()
 }
 
 /// The file of the component with this hash.
 pub(crate) fn path(folder: &Path, digest: &[u8; 32], ruleset: Ruleset) -> PathBuf {
-    let hash: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(digest);
     let suffix = match ruleset {
         Ruleset::Original => "",
         Ruleset::Bounded => "-bounded",

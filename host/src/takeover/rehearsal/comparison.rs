@@ -128,10 +128,7 @@ impl Comparison {
             }
         }
         drop(reader);
-        while converted.state.has_removals() {
-            converted.state.remove_slice().map_err(failed)?;
-        }
-        Ok(())
+        converted.state.remove_deleted_rows().map_err(failed)
     }
 
     fn compare_revision(&mut self, write: &Write, outcome: &Outcome) -> Result<(), Reply> {

@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use instar_env::thread;
 use parking_lot::Mutex;
-use redb::StorageBackend;
 
 use super::file_system::{self, is_full};
 use super::unused::{DataFile, Unused};
 use super::volume::WHOLE_RESERVE;
 use super::{DiskBudget, Work, signed};
 use crate::FileOpener;
+use crate::file::Backend;
 use crate::file::STATE_FILE;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -113,7 +113,7 @@ impl DiskBudget {
 
 #[derive(Debug)]
 struct BudgetedFile {
-    file: Box<dyn StorageBackend>,
+    file: Box<dyn Backend>,
     unused: Arc<Mutex<Unused>>,
     budget: DiskBudget,
     purpose: Purpose,
@@ -156,7 +156,7 @@ impl BudgetedFile {
     }
 }
 
-impl StorageBackend for BudgetedFile {
+impl Backend for BudgetedFile {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }

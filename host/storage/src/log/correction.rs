@@ -11,22 +11,22 @@
 use std::ops::Range;
 
 use instar_env::Bug;
-use redb::StorageBackend;
 
 use super::layout::{FRAME_HEAD_BYTES, FileHeader, FrameHead};
 use super::{FILE, failed, hamming};
 use crate::StorageError;
+use crate::file::Backend;
 use crate::limits;
 
 /// The file with the corrections so far applied.
 pub struct Corrected<'a> {
-    file: &'a dyn StorageBackend,
+    file: &'a dyn Backend,
     /// The offset of a byte, and its correct value.
     corrections: Vec<(u64, u8)>,
 }
 
 impl<'a> Corrected<'a> {
-    pub fn new(file: &'a dyn StorageBackend) -> Self {
+    pub fn new(file: &'a dyn Backend) -> Self {
         Self { file, corrections: Vec::new() }
     }
 

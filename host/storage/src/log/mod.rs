@@ -35,7 +35,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use instar_env::{Bug, RarePath, tunable};
 use parking_lot::Mutex;
-use redb::StorageBackend;
 
 pub use self::batch::LogBatch;
 use self::batch::Meta;
@@ -47,6 +46,7 @@ use self::layout::{
 use self::record::Record;
 use self::segments::Segments;
 use crate::budget::{DataFile, DiskBudget, Purpose};
+use crate::file::Backend;
 use crate::file::forget_cached;
 use crate::limits;
 use crate::{FileOpener, StorageError};
@@ -99,7 +99,7 @@ pub struct Log {
 }
 
 struct Shared {
-    file: Box<dyn StorageBackend>,
+    file: Box<dyn Backend>,
     index: Mutex<Index>,
 }
 

@@ -7,8 +7,6 @@
 
 use std::collections::VecDeque;
 
-use redb::StorageBackend;
-
 use super::batch::Meta;
 use super::correction::Corrected;
 use super::index::{Index, Row};
@@ -20,6 +18,7 @@ use super::segments::{Segment, Segments};
 use super::{FILE, corrupt, failed};
 use crate::StorageError;
 use crate::error::HeaderError;
+use crate::file::Backend;
 
 /// The result of recovery.
 pub struct Recovered {
@@ -78,7 +77,7 @@ impl ScannedSegment {
     }
 }
 
-pub fn recover(file: &dyn StorageBackend) -> Result<Recovered, StorageError> {
+pub fn recover(file: &dyn Backend) -> Result<Recovered, StorageError> {
     let length = file.len().map_err(failed)?;
     let mut corrected = Corrected::new(file);
     let file = &mut corrected;

@@ -16,7 +16,7 @@ use super::file::{RestoredFile, RowWriter};
 use crate::data_dir::{self, DataDirError, Identity, RESTORED};
 use crate::host_table::{HOST_TABLE, SLOTS_ROW};
 use crate::limits;
-use crate::state::chunk::Chunk;
+use crate::state::rows::chunk::Chunk;
 use crate::state::snapshot::{self, Version};
 use crate::tables::{TableId, TableSpec};
 use crate::{AppliedState, Log, LogBatch, StateFormat, StorageError, files};

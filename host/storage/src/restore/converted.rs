@@ -11,8 +11,8 @@ use std::path::Path;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::data_dir::{self, DataDirError, Identity, STATE};
-use crate::state::chunk::Chunk;
-use crate::state::database::NewStateFile;
+use crate::state::copies::new_file::NewStateFile;
+use crate::state::rows::chunk::Chunk;
 use crate::tables::{TableId, TableSpec};
 use crate::{AppliedState, Log, LogBatch, StorageError, files, limits};
 

@@ -18,7 +18,7 @@ use crate::StorageError;
 use crate::data_dir::RESTORED;
 use crate::limits;
 use crate::private::FILE_MODE;
-use crate::state::chunk::Chunk;
+use crate::state::rows::chunk::Chunk;
 
 fn failed(error: io::Error) -> StorageError {
     StorageError::io(RESTORED, error)

@@ -11,9 +11,9 @@ use std::{fmt, io};
 
 use parking_lot::Mutex;
 use rand::RngExt;
-pub use redb::StorageBackend;
 
 use crate::FileOpener;
+pub use crate::file::Backend;
 
 pub const SECTOR: usize = 512;
 
@@ -139,7 +139,7 @@ impl Disk {
     /// An opener that returns this file for every path.
     pub fn opener(&self) -> FileOpener {
         let disk = self.clone();
-        Arc::new(move |_: &Path| Ok(Box::new(disk.clone()) as Box<dyn StorageBackend>))
+        Arc::new(move |_: &Path| Ok(Box::new(disk.clone()) as Box<dyn Backend>))
     }
 
     /// The counts since the last call.
@@ -198,7 +198,7 @@ impl Disk {
     }
 }
 
-impl StorageBackend for Disk {
+impl Backend for Disk {
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.lock().content.current.len() as u64)
     }

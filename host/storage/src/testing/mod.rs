@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The trait that a test implements to simulate a file.
-pub use redb::StorageBackend;
-
+pub use crate::file::Backend;
 pub use crate::log::layout::{Extent, FILE_HEADER_BYTES, FileHeader, SECTOR_BYTES};
 pub use crate::log::record::Record;
 use crate::{FileOpener, State, StorageError, View, files, snapshot};

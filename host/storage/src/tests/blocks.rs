@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::{ROWS, applied_state, rows_of, scratch, seed, specs};
-use crate::state::pages::DirectReader;
+use crate::state::file::pages::DirectReader;
 use crate::{State, Tables, files, in_memory};
 
 fn commit(state: &mut State, rows: impl IntoIterator<Item = (u32, Option<Vec<u8>>)>) {
@@ -121,7 +121,7 @@ fn every_kind_of_read_returns_what_was_written() {
         state.remove_slice().unwrap();
     }
     let bytes: usize = model.values().flatten().map(|value| 4 + value.len()).sum();
-    assert_eq!(state.contents.totals.bytes, bytes as u64);
+    assert_eq!(state.flushed.contents.totals.bytes, bytes as u64);
 }
 
 /// Large reads bypass redb, and see the last durable commit, which may be older or newer than their
@@ -205,7 +205,7 @@ fn value_that_looks_like_a_pointer_is_a_value() {
     let mut state = State::open(Path::new(""), &in_memory(), &specs()).unwrap();
     (0..3).for_each(|_| commit(&mut state, [(1, Some(vec![1; 1_000]))]));
     state.persist().unwrap();
-    let forged = [&state.contents.marker().unwrap()[..], &[0; 10], &[9, 0, 0, 0]].concat();
+    let forged = [&state.flushed.contents.marker().unwrap()[..], &[0; 10], &[9, 0, 0, 0]].concat();
     commit(&mut state, [(1, Some(forged.clone()))]);
     state.persist().unwrap();
     assert_eq!(rows_of(&*state.view(), ROWS)[0].2, forged);

@@ -7,12 +7,13 @@ use std::{fs, io};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use redb::StorageBackend;
 use tempfile::TempDir;
 
 use super::{ROWS, applied_state, rows_of, seed, specs};
 use crate::budget::{DataFile, Purpose, occupied_bytes};
 use crate::data_dir::{LOG, STATE};
+use crate::file::Backend;
+use crate::state::upkeep::space::Space;
 use crate::{DiskBudget, FileOpener, Log, LogBatch, State, View, unsynced_files};
 
 const MIB: u64 = 1 << 20;
@@ -33,6 +34,7 @@ fn directory_with_budget() -> (TempDir, DiskBudget) {
 /// A state, and the rows that it must have.
 struct Trial {
     state: State,
+    space: Space,
     directory: TempDir,
     rows: Rows,
     next_key: u32,
@@ -49,7 +51,14 @@ impl Trial {
         let state =
             State::open_within(directory.path(), &unsynced_files(), &specs(), cache, budget);
         let random = StdRng::seed_from_u64(seed());
-        Self { state: state.unwrap(), directory, rows: Rows::new(), next_key: 0, random }
+        Self {
+            state: state.unwrap(),
+            space: Space::default(),
+            directory,
+            rows: Rows::new(),
+            next_key: 0,
+            random,
+        }
     }
 
     fn append(&mut self, count: usize, value_bytes: usize) {
@@ -88,7 +97,7 @@ impl Trial {
     fn settled_bytes(&mut self) -> (u64, u64) {
         self.state.persist().unwrap();
         self.state.persist().unwrap();
-        self.state.search().unwrap();
+        self.space.search(&mut self.state).unwrap();
         self.state.budget().measure();
         let file_bytes = occupied_bytes(&self.directory.path().join(STATE)).unwrap();
         (self.state.budget().in_use_bytes(DataFile::State), file_bytes)
@@ -118,7 +127,7 @@ fn released_pages_are_in_no_view_and_no_checkpoint() {
                 trial.state.persist().unwrap();
                 durable = trial.rows.clone();
             }
-            4 => _ = trial.state.repack_slice().unwrap(),
+            4 => _ = trial.space.repack_slice(&mut trial.state).unwrap(),
             5 => {
                 trial.state.persist_in_background(drop).unwrap();
                 durable = trial.rows.clone();
@@ -136,7 +145,7 @@ fn released_pages_are_in_no_view_and_no_checkpoint() {
                 assert_holds(&recovered.view(), &durable);
             }
         }
-        trial.state.search().unwrap();
+        trial.space.search(&mut trial.state).unwrap();
         if trial.random.random() {
             releases += u32::from(trial.state.budget().release_all());
         }
@@ -153,7 +162,7 @@ fn search_finds_nearly_all_scattered_free_pages() {
     trial.append(40_000, 300);
     trial.settled_bytes();
     trial.delete_every(4);
-    while trial.state.repack_slice().unwrap() {
+    while trial.space.repack_slice(&mut trial.state).unwrap() {
         trial.state.persist().unwrap();
     }
     let (in_use, _) = trial.settled_bytes();
@@ -176,7 +185,7 @@ fn reserve_is_made_of_whole_files_and_replaces_that_of_release_0_6() {
 #[derive(Debug)]
 struct FullFile;
 
-impl StorageBackend for FullFile {
+impl Backend for FullFile {
     fn len(&self) -> io::Result<u64> {
         Ok(0)
     }
@@ -263,7 +272,7 @@ fn repacking_frees_what_half_empty_pages_and_blocks_hold() {
         trial.append(12_000_000 / value_bytes, value_bytes);
         let (full, _) = trial.settled_bytes();
         trial.delete_every(2);
-        while trial.state.repack_slice().unwrap() {
+        while trial.space.repack_slice(&mut trial.state).unwrap() {
             trial.persist_if_due();
         }
         let (repacked, _) = trial.settled_bytes();
@@ -278,11 +287,11 @@ fn old_view_pins_what_was_removed_after_it() {
     trial.append(100, 100_000);
     let view = trial.state.view();
     trial.delete_every(1);
-    assert!(trial.settled_bytes().0 > 9 * MIB && !trial.state.has_pages_to_free());
+    assert!(trial.settled_bytes().0 > 9 * MIB && !trial.space.has_pages_to_free(&trial.state));
     assert!(trial.state.budget().pins().pinned_bytes() > 9 * MIB);
     drop(view);
-    assert!(trial.state.has_pages_to_free());
-    assert!(trial.settled_bytes().0 < MIB && !trial.state.has_pages_to_free());
+    assert!(trial.space.has_pages_to_free(&trial.state));
+    assert!(trial.settled_bytes().0 < MIB && !trial.space.has_pages_to_free(&trial.state));
 }
 
 #[test]

@@ -82,7 +82,10 @@ fn batches_beyond_the_limits_wait_and_are_all_stored() {
         let bytes = if batch < batches - 3 { 1 } else { queue_bytes / 4 };
         commit(&mut state, ROWS, 5 * batch..5 * batch + 5, Some(&vec![batch; bytes])).unwrap();
     }
-    assert!(state.contents.totals.bytes > 2 * queue_bytes as u64, "only the last is queued");
+    assert!(
+        state.flushed.contents.totals.bytes > 2 * queue_bytes as u64,
+        "only the last is queued"
+    );
     let rows = rows_of(&*state.view(), ROWS);
     state.persist().unwrap();
     assert!(rows_of(&*open(&Disk::holding(disk.current())).view(), ROWS) == rows);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::limits::{LOG_FREE_SEGMENTS, LOG_SEARCHED_FRAME_BYTES};
-use crate::testing::disk::{Disk, Faults, StorageBackend};
+use crate::testing::disk::{Backend, Disk, Faults};
 use crate::{FileOpener, Log, LogBatch};
 
 fn entries(indices: std::ops::Range<u64>) -> Vec<(u64, Bytes)> {
@@ -56,7 +56,7 @@ impl std::fmt::Debug for Interrupted {
     }
 }
 
-impl StorageBackend for Interrupted {
+impl Backend for Interrupted {
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }

@@ -489,7 +489,7 @@ fn large_batches_are_stored_like_small_ones() {
             model.iter().map(|((table, key), value)| (*table, key.clone(), value.clone()));
         assert!(rows_of(&*view, ROWS).into_iter().eq(expected));
         let bytes: usize = model.iter().map(|((_, key), value)| key.len() + value.len()).sum();
-        assert_eq!(state.contents.totals.bytes, bytes as u64);
+        assert_eq!(state.flushed.contents.totals.bytes, bytes as u64);
     }
 }
 

@@ -5,10 +5,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::mpsc::channel;
 
-use redb::{ReadableDatabase, TableDefinition};
+use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::{OTHER, ROWS, applied_state, durable_rows, scratch, specs};
-use crate::state::database::open_database;
+use crate::state::file::database::open_database;
 use crate::testing::install;
 use crate::{Scrub, State, StorageError, Tables, files, snapshot};
 
@@ -127,7 +127,8 @@ fn written_page_is_verified_after_cache_eviction() {
     drop(table);
     transaction.commit().unwrap();
     let get = || -> Result<_, redb::Error> {
-        let found = database.begin_read()?.open_table(TABLE)?.get(&250u32.to_be_bytes()[..])?;
+        let table = database.begin_read()?.open_table(TABLE)?;
+        let found = table.get(&250u32.to_be_bytes()[..])?;
         Ok(found.map(|found| found.value().to_vec()))
     };
     assert_eq!(get().unwrap(), Some(value(250)));

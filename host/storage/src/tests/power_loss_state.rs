@@ -80,7 +80,7 @@ impl Expectation for StateExpected {
         if sum_of_view(&state.view()) != *expected {
             return Err("removing the deleted rows changes others".to_owned());
         }
-        if bytes.sum::<usize>() as u64 != state.contents.totals.bytes {
+        if bytes.sum::<usize>() as u64 != state.flushed.contents.totals.bytes {
             return Err("it reports the wrong total row size".to_owned());
         }
         if !write_on {

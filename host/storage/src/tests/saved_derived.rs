@@ -107,7 +107,7 @@ fn nothing_is_saved_in_format_1() {
     state.rebuild(Ok::<_, StorageError>).unwrap();
     commit(&mut state, &mut random);
     save(&mut state);
-    assert!(state.contents.marker().is_none() && !loads(state, directory.path()));
+    assert!(state.flushed.contents.marker().is_none() && !loads(state, directory.path()));
 }
 
 #[test]

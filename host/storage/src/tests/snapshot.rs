@@ -6,7 +6,7 @@ use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{INDEX, OTHER, ROWS, applied_state, durable_rows, specs};
-use crate::state::chunk::{Chunk, ROW_HEAD_BYTES};
+use crate::state::rows::chunk::{Chunk, ROW_HEAD_BYTES};
 use crate::state::snapshot::{self, SnapshotReader};
 use crate::testing::disk::{Disk, Faults};
 use crate::testing::{self, install};
@@ -44,7 +44,7 @@ fn installed_snapshot_equals_its_source() {
     let view = install(&mut target, &path).unwrap();
     assert_eq!(*view.applied_state(), applied_state(30));
     assert_eq!(durable_rows(&*view), durable_rows(&*source.view()));
-    assert_eq!(target.contents.totals, source.contents.totals);
+    assert_eq!(target.flushed.contents.totals, source.flushed.contents.totals);
     assert_eq!(view.count(INDEX, b"", b"").unwrap(), 0);
 
     assert_eq!(*views.latest().applied_state(), applied_state(5), "it has no derived tables yet");

@@ -64,16 +64,10 @@ pub fn parse<T: DeserializeOwned>(file: &[u8]) -> Result<T, String> {
 
 /// Decodes UTF-8, and the UTF-16 of Windows tools.
 fn decode(file: &[u8]) -> Result<Cow<'_, str>, String> {
-    let utf16 = |units: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (units, rest) = units.as_chunks();
-        let units: Vec<u16> = units.iter().copied().map(unit).collect();
-        let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-        text.map(Cow::Owned)
-            .ok_or_else(|| "the file is invalid UTF-16: save it as UTF-8".to_owned())
-    };
+    let invalid = |_| "the file is invalid UTF-16: save it as UTF-8".to_owned();
     match file {
-        [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes),
-        [0xfe, 0xff, units @ ..] => utf16(units, u16::from_be_bytes),
+        [0xff, 0xfe, units @ ..] => String::from_utf16le(units).map(Cow::Owned).map_err(invalid),
+        [0xfe, 0xff, units @ ..] => String::from_utf16be(units).map(Cow::Owned).map_err(invalid),
         [0xef, 0xbb, 0xbf, text @ ..] | text => match str::from_utf8(text) {
             Ok(text) if !text.contains('\0') => Ok(Cow::Borrowed(text)),
             Ok(_) => Err("the file has NUL bytes, as UTF-16 does: save it as UTF-8".to_owned()),

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_env::file::{Allocation, SimulatedFile, Space};
-use instar_storage::testing::disk::{Disk, SECTOR, StorageBackend};
+use instar_storage::testing::disk::{Backend, Disk, SECTOR};
 use instar_storage::{Log, LogState};
 use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;

@@ -1,15 +1,13 @@
 //! Browse.Level. It reads the first key of each entry, counts the entry's keys and skips them, so
 //! its cost depends on the length of the page and not on the number of keys.
 
-use std::time::Instant;
-
 use bytes::Bytes;
 use memchr::memmem;
 use proto::instar::v1::{LevelEntry, LevelRequest, LevelResponse};
 use proto::mvccpb::KeyValue;
 
 use super::reader::{Reader, Rows, Scope, Target, size};
-use super::sizes::{self, Stratum};
+use super::sizes::{self, Prefix};
 use super::span::{Span, after_key, after_prefix};
 use crate::backend::{Query, RequestError};
 use crate::limits;
@@ -17,12 +15,11 @@ use crate::limits;
 const DEFAULT_SEPARATOR: &[u8] = b"/";
 const DEFAULT_ENTRIES: usize = 100;
 
-/// Lists one page. Estimates are not refined after `deadline`.
+/// Lists one page.
 pub(super) fn list(
     query: &mut Query<'_>,
     target: Target,
     request: &LevelRequest,
-    deadline: Instant,
 ) -> Result<LevelResponse, RequestError> {
     let scope = Scope::open(query, target)?;
     let mut reader = Reader::new(query, &scope);
@@ -56,7 +53,7 @@ pub(super) fn list(
         let span = Span::of_prefix(&key);
         let end = after_prefix(&key);
         let keys = reader.count(&span)?;
-        let whole = Stratum { span: span.starting_at(&first), keys, first_bytes: size(&row) };
+        let whole = Prefix { span: span.starting_at(&first), keys, first_bytes: size(&row) };
         prefixes.push((entries.len(), whole));
         entries.push(LevelEntry { key, is_prefix: true, keys, ..LevelEntry::default() });
         match end {
@@ -64,7 +61,7 @@ pub(super) fn list(
             None => break,
         }
     }
-    sizes::fill(&mut reader, &mut entries, prefixes, deadline)?;
+    sizes::fill(&mut reader, &mut entries, prefixes)?;
     Ok(LevelResponse { entries, next, revision: scope.revision, keys: scope.keys })
 }
 

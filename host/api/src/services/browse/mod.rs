@@ -55,9 +55,9 @@ pub(crate) async fn level<C: BrowseBackend>(
         serializable: request.serializable,
     };
     let (target, slot) = target(service, caller.without_backlog(), read, Work::LargeRead).await?;
-    let response = service.backend.query_many(Priority::Normal, slot, move |query| {
-        level::list(query, target, &request, Instant::now() + limits::BROWSE_SAMPLE_TIME)
-    });
+    let response = service
+        .backend
+        .query_many(Priority::Normal, slot, move |query| level::list(query, target, &request));
     Ok(room.fill(Frame::message(&response.await?)))
 }
 

@@ -53,11 +53,10 @@ impl Store {
         Ok(ReadResponse { revision: answered.revision, body: body.into(), next: None })
     }
 
-    fn level(&mut self, prefix: &'static str, time: Duration) -> LevelResponse {
+    fn level(&mut self, prefix: &'static str) -> LevelResponse {
         self.responses.clear();
         let request = LevelRequest { prefix: prefix.into(), ..Default::default() };
-        let deadline = Instant::now() + time;
-        level::list(&mut |it| self.query(it), target(prefix), &request, deadline).unwrap()
+        level::list(&mut |it| self.query(it), target(prefix), &request).unwrap()
     }
 
     fn search(&mut self, text: &'static str) -> Scan<Search> {
@@ -79,27 +78,18 @@ fn target(prefix: &'static str) -> Target {
 #[test]
 fn level_does_not_read_the_keys_that_it_skips() {
     let mut store = Store::of((0..3_000).map(|number| (format!("/flat/{number:04}"), 10)));
-    let page = store.level("/flat/", NEVER);
+    let page = store.level("/flat/");
     assert_eq!((page.entries.len(), page.keys, &page.next[..]), (100, 3_000, &b"/flat/0100"[..]));
     assert_eq!(store.responses.len(), 102, "a count, the entries, and `next`");
 }
 
 #[test]
-fn estimate_weighs_each_kind_of_key_by_its_count() {
-    let kinds = [("a-large", 10, 50_000), ("leases", 6_000, 20), ("pods", 900, 2_000)];
-    let rows = kinds.iter().flat_map(|&(kind, count, length)| {
-        (0..count).map(move |number| (format!("/r/{kind}/{number:04}"), length))
-    });
-    let exact: u64 = rows.clone().map(|(key, length)| (key.len() + length) as u64).sum();
-    let mut store = Store::of(rows.chain([("/small/1".into(), 1), ("/small/2".into(), 900)]));
-    let page = store.level("/", NEVER);
+fn small_prefix_is_exact_and_large_one_is_extrapolated() {
+    let large = (0..6_000).map(|number| (format!("/r/{number:04}"), 20));
+    let mut store = Store::of(large.chain([("/small/1".into(), 1), ("/small/2".into(), 900)]));
+    let page = store.level("/");
     let sizes: Vec<_> = page.entries.iter().map(|it| (it.keys, it.bytes, it.is_estimate)).collect();
-    assert_eq!(sizes, [(6_910, exact, true), (2, 917, false)]);
-    assert!(store.responses.len() < 1_000, "{} queries", store.responses.len());
-
-    // After the deadline the first key stands for all, but small prefixes are still exact.
-    let late = store.level("/", Duration::ZERO).entries;
-    assert_eq!((late[0].bytes, &late[1]), (6_910 * 50_015, &page.entries[1]));
+    assert_eq!(sizes, [(6_000, 6_000 * 27, true), (2, 917, false)]);
 }
 
 #[test]
@@ -107,11 +97,11 @@ fn large_values_stay_within_the_budgets() {
     const LENGTH: usize = 1 << 20;
     let mut store = Store::of((10..50).map(|number| (format!("/big/{number}"), LENGTH)));
     let read = |store: &Store| store.responses.iter().sum::<usize>() as u64;
-    let page = store.level("/big/", NEVER);
+    let page = store.level("/big/");
     assert!((1..40).contains(&page.entries.len()) && !page.next.is_empty());
     assert!(read(&store) < limits::BROWSE_LEVEL_BYTES + 2 * LENGTH as u64);
 
-    let entry = store.level("/", NEVER).entries.remove(0);
+    let entry = store.level("/").entries.remove(0);
     assert_eq!((entry.bytes, entry.is_estimate), (40 * (LENGTH as u64 + 7), true));
     assert!(read(&store) < limits::BROWSE_SAMPLE_BYTES + 2 * LENGTH as u64);
 

@@ -63,14 +63,7 @@ impl DiskCopy {
         applied_state: AppliedState,
     ) -> Result<Arc<View>, StorageError> {
         self.state.commit(writes, applied_state)?;
-        // Deleted rows take memory until they are removed.
-        if self.state.has_removals() && self.state.are_removals_due() {
-            self.state.remove_slice()?;
-        }
-        // Only a checkpoint frees overwritten pages.
-        if self.state.is_cache_filling() {
-            self.state.persist()?;
-        }
+        self.state.keep_bounded()?;
         Ok(self.view())
     }
 }

@@ -1,0 +1,5 @@
+//! Copies of the whole state: snapshots, and the new files that are built from one or by a defragmentation.
+
+pub(crate) mod defragment;
+pub(crate) mod new_file;
+pub(crate) mod snapshot;
