@@ -20,6 +20,7 @@ declare namespace Api {
   };
   type Tenants = { tenants?: Tenant[]; lease_ids?: Int[]; is_enforced?: boolean };
   type Tenant = {
+    id?: Int;
     name: string;
     prefix: Base64;
     limits?: TenantLimits;

@@ -101,9 +101,7 @@ export function jwtSignsInThroughInstarctl(browser) {
       stdio: ["ignore", "pipe", "ignore"],
     });
     try {
-      const [address] = /** @type {string[]} */ (
-        await once(readline.createInterface(proxy.stdout), "line")
-      );
+      const address = String((await once(readline.createInterface(proxy.stdout), "line"))[0]);
       await Tab.once(browser, new URL(address).origin, {}, async (tab) => {
         await tab.page.goto(`${address}#/access`);
         await tab.signIn("root");

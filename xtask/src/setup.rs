@@ -134,9 +134,7 @@ pub fn build_for_tests(targets: &[&str]) -> Result<(), String> {
 
 /// Builds both programs of the test build, which is the quickest to compile, and returns the server's path.
 pub fn build_quick_server() -> Result<PathBuf, String> {
-    eprintln!(
-        "building instar and instarctl: on two cores, the first build takes about 9 minutes"
-    );
+    eprintln!("building instar and instarctl: on two cores, the first build takes about 9 minutes");
     build_for_tests(&["--bin=instar", "--bin=instarctl"])?;
     Ok(test_directory().join("instar"))
 }

@@ -75,13 +75,23 @@ export async function tenantsAreManaged(tab, cluster) {
   await cluster.post("auth/user/grant", { user: "rita", role: "red" });
   await tab.page.reload();
   await tab.press("Roles: rita");
-  await tab.dialog.getByLabel("red").uncheck();
   await tab.dialog.getByLabel("blue").check();
+  await tab.press("Save", tab.dialog);
+  await tab.sees("only one tenant", tab.dialog);
+  await tab.dialog.getByLabel("red").uncheck();
   await tab.confirm("Save");
   const user = /** @type {{ roles: string[] }} */ (
     await cluster.post("auth/user/get", { name: "rita" })
   );
   assert.deepEqual(user.roles, ["blue"]);
+
+  await tab.press("Delete: tenant blue");
+  await tab.dialog.getByLabel("name to confirm").fill("blue");
+  cluster.instarctl("tenant", "delete", "blue", "--yes");
+  cluster.instarctl("tenant", "create", "blue");
+  await tab.press("Delete", tab.dialog);
+  await tab.sees("another tenant", tab.dialog);
+  await tab.press("Cancel", tab.dialog);
 
   for (const name of ["red", "blue"]) {
     await tab.press(`Delete: tenant ${name}`);

@@ -4,7 +4,7 @@ import { call, credentials } from "../../api/client.js";
 import { go } from "../../lib/route.js";
 import { mayAdminister, session } from "../../state/session.js";
 import { h } from "../../ui/dom.js";
-import { button, loaded } from "../../ui/feedback.js";
+import { button, live } from "../../ui/feedback.js";
 import { ask, confirmDanger } from "../../ui/form.js";
 import { heading, notice } from "../../ui/parts.js";
 import { rolesCard } from "./roles.js";
@@ -15,6 +15,7 @@ import { usersCard } from "./users.js";
 
 /** Each user and role takes a call, so a long list is loaded in pages. */
 const PAGE_NAMES = 50;
+const POLL_MS = 5000;
 
 function startAgain() {
   credentials.forget();
@@ -74,7 +75,16 @@ async function load(pages, signal) {
     );
   const listed = session.isRoot ? await listTenants(signal) : undefined;
   const tenants = listed && tenantsCard(listed);
-  return [usersCard(users, roleNames), rolesCard(roles, listed?.tenants ?? []), more, tenants];
+  return [
+    usersCard(
+      users,
+      roleNames,
+      (listed?.tenants ?? []).map(({ name }) => name),
+    ),
+    rolesCard(roles, listed?.tenants ?? []),
+    more,
+    tenants,
+  ];
 }
 
 /** @param {Visit} visit */
@@ -82,6 +92,7 @@ export function accessPage({ query, signal }) {
   const toggle = session.isAuthEnabled
     ? button("Disable authentication", disable, "risky")
     : button("Enable authentication", enable, "primary");
+  const pages = Math.max(1, parseInt(query.get("pages") ?? "") || 1);
   const open = session.isAuthEnabled === false;
   return [
     heading(
@@ -95,6 +106,10 @@ export function accessPage({ query, signal }) {
         "Authentication is off",
         "Any client can read and change everything. Users and roles take effect once you enable it.",
       ),
-    loaded(signal, () => load(Math.max(1, parseInt(query.get("pages") ?? "") || 1), signal)),
+    live(
+      signal,
+      () => POLL_MS * pages,
+      () => load(pages, signal),
+    ).element,
   ];
 }

@@ -70,6 +70,7 @@ export function createTenant() {
     limits.fields,
   ];
   return ask({ title: "Add a tenant", verb: "Add", isWide: true }, fields, () => {
+    if (prefix.value.includes("*")) throw new Error("A prefix has no wildcard: leave out the *.");
     const chosen = limits.read();
     return call("Tenants/Change", {
       action: "CREATE",
@@ -123,8 +124,16 @@ async function deleteWithKeys(name, prefix) {
   }
 }
 
+/** @param {string} name */
+async function readTenant(name) {
+  const [tenant] = (await call("Tenants/List", { name })).tenants ?? [];
+  if (!tenant) throw new Error("The tenant no longer exists.");
+  return tenant;
+}
+
 /** @param {Api.Tenant} tenant */
-export async function deleteTenant({ name, prefix, usage }) {
+export async function deleteTenant({ name }) {
+  const { id, prefix, usage } = await readTenant(name);
   const { keys } = await countKeys(decode(prefix));
   const keeps = checkbox("Keep its keys, leases and role, without limits");
   const typed = input({ required: true, pattern: RegExp.escape(name) });
@@ -142,6 +151,9 @@ export async function deleteTenant({ name, prefix, usage }) {
     { title: `Delete tenant ${name}`, verb: "Delete", kind: "danger" },
     fields,
     async () => {
+      if ((await readTenant(name)).id !== id) {
+        throw new Error("Nothing was deleted: this name now belongs to another tenant.");
+      }
       if (keeps.box.checked)
         while ((await call("Tenants/Change", { action: "RELEASE", name })).more);
       else await deleteWithKeys(name, decode(prefix));

@@ -54,8 +54,9 @@ function changePassword(name) {
   );
 }
 
-/** @param {User} user @param {string[]} all */
-function changeRoles({ name, roles }, all) {
+/** @param {string} name @param {string[]} all @param {string[]} tenants */
+async function changeRoles(name, all, tenants) {
+  const { roles = [] } = await call("Auth/UserGet", { name });
   // The root role can be granted without having been added.
   const choices = [...new Set(["root", ...all, ...roles])].map((role) => ({
     role,
@@ -66,6 +67,9 @@ function changeRoles({ name, roles }, all) {
     { title: `Roles of ${name}`, verb: "Save" },
     choices.map((it) => it.element),
     async () => {
+      if (choices.filter(({ role, box }) => box.checked && tenants.includes(role)).length > 1) {
+        throw new Error("Nothing was changed: a user can have the role of only one tenant.");
+      }
       // Roles are revoked first, since a user can have only one tenant. The root role is revoked
       // last, since users may be changing their own.
       const turn = (/** @type {typeof choices[0]} */ { role, box }) =>
@@ -100,13 +104,12 @@ export function change(text, dialog, subject, kind = "") {
   return mayAdminister() && button(text, run, `small ${kind}`, subject && `${text}: ${subject}`);
 }
 
-/** @param {User[]} users @param {string[]} roleNames */
-export function usersCard(users, roleNames) {
-  const rows = users.map((user) => {
-    const { name, roles } = user;
+/** @param {User[]} users @param {string[]} roleNames @param {string[]} tenants */
+export function usersCard(users, roleNames, tenants) {
+  const rows = users.map(({ name, roles }) => {
     const held = roles.map((role) => badge(role === "root" ? "warn" : "neutral", nameLabel(role)));
     const actions = [
-      change("Roles", () => changeRoles(user, roleNames), name),
+      change("Roles", () => changeRoles(name, roleNames, tenants), name),
       change("Password", () => changePassword(name), name),
       change("Delete", () => deleteUser(name), `user ${name}`, "risky"),
     ];

@@ -168,40 +168,51 @@ function warnings(component) {
   ];
 }
 
+/**
+ * The buttons of a state machine.
+ * @param {Api.Machines} machines @param {Api.Component} component
+ * @param {() => Promise<unknown>} shadow @param {() => unknown} refresh
+ */
+function nextSteps(machines, component, shadow, refresh) {
+  const [stage, { digest }] = [stageOf(machines, component), component];
+  const step = (
+    /** @type {string} */ text,
+    /** @type {() => Promise<unknown>} */ action,
+    kind = "",
+  ) => button(text, () => action().then(refresh), `small ${kind}`);
+  const absent = absentVoters(component);
+  const without_members = absent.map((id) => hexId(id));
+  const isPending = stage === "uploaded" && !component.obstacle;
+  const waitsOnlyForAbsent = component.voters?.every(
+    (it) => it.ready || absent.includes(it.member_id),
+  );
+  return [
+    isPending &&
+      !waitsOnlyForAbsent &&
+      step("Prepare", () => call("Machine/Prepare", { digest, without_members }, LONG)),
+    isPending &&
+      waitsOnlyForAbsent &&
+      step(`Activate without ${absent.map(memberName).join(" and ")}`, () =>
+        CHANGES.activate(machines, component),
+      ),
+    stage === "ready" && step("Shadow run", shadow),
+    stage === "ready" && step("Activate", () => CHANGES.activate(machines, component), "primary"),
+    stage === "probation" && step("Roll back", () => CHANGES.rollBack(machines)),
+    stage === "probation" && step("Finalise", () => CHANGES.finalise(machines), "primary"),
+  ];
+}
+
 /** @param {Visit} visit */
 export function machinesPage({ signal }) {
   const lead =
     "Replace the logic of the cluster while it serves: no restart, and no failed request.";
   if (!session.isRoot) return [heading("State machines", lead), rootOnly()];
   const report = h("div", "stack");
-  const step = (
-    /** @type {string} */ text,
-    /** @type {() => Promise<unknown>} */ action,
-    kind = "",
-  ) => button(text, () => action().then(view.refresh), `small ${kind}`);
   /** @param {Api.Machines} machines @param {Api.Component} component */
   const machineCard = (machines, component) => {
     const [stage, { digest }] = [stageOf(machines, component), component];
-    const absent = absentVoters(component);
-    const without_members = absent.map((id) => hexId(id));
-    const isPending = stage === "uploaded" && !component.obstacle;
-    const waitsOnlyForAbsent = component.voters?.every(
-      (it) => it.ready || absent.includes(it.member_id),
-    );
-    const actions = [
-      isPending &&
-        !waitsOnlyForAbsent &&
-        step("Prepare", () => call("Machine/Prepare", { digest, without_members }, LONG)),
-      isPending &&
-        waitsOnlyForAbsent &&
-        step(`Activate without ${absent.map(memberName).join(" and ")}`, () =>
-          CHANGES.activate(machines, component),
-        ),
-      stage === "ready" && step("Shadow run", () => shadowRun(component, report, signal)),
-      stage === "ready" && step("Activate", () => CHANGES.activate(machines, component), "primary"),
-      stage === "probation" && step("Roll back", () => CHANGES.rollBack(machines)),
-      stage === "probation" && step("Finalise", () => CHANGES.finalise(machines), "primary"),
-    ];
+    const shadow = () => shadowRun(component, report, signal);
+    const actions = nextSteps(machines, component, shadow, view.refresh);
     const showsSteps =
       stage === "finalised" ? machines.components?.length === 1 : stage !== "previous";
     const about = h(

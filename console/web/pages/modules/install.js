@@ -94,8 +94,8 @@ async function activate(upload, { name, old, note }, file) {
     }
     toast(`${name} is installed.`);
   });
-  if (isDone) go(href("modules/module", { name }));
-  else await upload.discardUnused();
+  if (isDone) return go(href("modules/module", { name }));
+  await upload.discardUnused();
 }
 
 /** @param {string} name */
