@@ -65,6 +65,7 @@ pub async fn watch_quorum(peers: Arc<Peers>, can_rejoin: bool, advertised: Vec<S
         peers.election_timeout() * TIMEOUTS_FOR_LEADER + limits::SLOW_PEER_ALLOWANCE;
     // Since when there has been a quorum, but no leader.
     let mut unreached_since = Instant::now();
+    let mut had_leader = false;
     loop {
         ticks.tick().await;
         let has_leader = status.leader.id_within(peers.election_timeout() * 2).is_some();
@@ -81,7 +82,12 @@ pub async fn watch_quorum(peers: Arc<Peers>, can_rejoin: bool, advertised: Vec<S
         {
             *advice = MOVED_ADVICE;
         }
-        if has_leader || verdict != Verdict::HasQuorum {
+        // The wait begins when the leader is first missed. The time since the last tick does not count, because
+        // this process may have been frozen.
+        if std::mem::replace(&mut had_leader, has_leader)
+            || has_leader
+            || verdict != Verdict::HasQuorum
+        {
             unreached_since = Instant::now();
         } else if unreached_since.elapsed() >= time_for_leader {
             if let Some(own) = membership.get_node(&peers.own_id()) {
