@@ -308,7 +308,7 @@ fn unsafe_code_is_only_in_listed_files() {
 }
 
 fn reads_wall_clock(source: &Source) -> bool {
-    WALL_CLOCKS.iter().any(|clock| source.has_word(clock))
+    WALL_CLOCKS.iter().any(|clock| source.code.contains(clock))
 }
 
 /// Leases, elections and timeouts use the monotonic clock, so a clock jump cannot affect them.

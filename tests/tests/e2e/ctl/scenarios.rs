@@ -112,7 +112,7 @@ pub async fn snapshot_commands_match_etcdutl(ctx: TestContext) -> Result<Verdict
     let saved = ours.run(&["snapshot", "save", path]).await?;
     let expected = format!("Snapshot saved at {path}\nServer version 3.7.0\n");
     ensure!(saved.stdout == expected.as_bytes(), "{saved:?}");
-    // etcdutl's hashkv writes to the file that it reads.
+    // etcdutl's hashkv writes to the file that it reads, whose checksum is then wrong.
     let untouched = ctx.directory.join("untouched.db");
     std::fs::copy(path, &untouched)?;
     let untouched = untouched.to_str().context("a path")?;
@@ -123,7 +123,7 @@ pub async fn snapshot_commands_match_etcdutl(ctx: TestContext) -> Result<Verdict
     let missing = missing.to_str().context("a path")?;
     for format in ["simple", "json", "fields", "table", "protobuf", "xml"] {
         for command in [
-            &["snapshot", "status", path][..],
+            &["snapshot", "status", untouched][..],
             &["snapshot", "status", rewritten],
             &["hashkv", path],
             &["hashkv", path, "--rev=200"],
