@@ -59,7 +59,9 @@ fn push(text: &mut Vec<u8>, line: impl AsRef<[u8]>) {
 fn pair(pair: &KeyValue, style: Style, text: &mut Vec<u8>) {
     let mut write = |bytes: &[u8]| {
         if style.hex {
-            push(text, bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect::<String>())
+            let digits = hex::encode(bytes).into_bytes();
+            let escapes = digits.as_chunks().0.iter().map(|&[high, low]| [b'\\', b'x', high, low]);
+            push(text, Vec::from_iter(escapes).as_flattened())
         } else {
             push(text, bytes)
         }
