@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use procfs::process::Process;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGauge, IntGaugeVec};
@@ -251,8 +252,8 @@ impl SampledGauges {
         self.apply_lag.set(number(lag));
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         self.file_limit.set(limit.map_or(-1, number));
-        // Without /proc, report 0.
-        let open = std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count());
+        // Without /proc, report 0. Unlike a listing, this takes constant time from Linux 6.2 on.
+        let open = Process::myself().and_then(|process| process.fd_count()).unwrap_or(0);
         self.open_files.set(number(open as u64));
     }
 }
