@@ -20,6 +20,7 @@ use super::clients::Clients;
 use super::grpc::message_budget::MessageBudget;
 use super::grpc::otel::Spans;
 use super::grpc::wire::{Frame, ResponseHeader};
+use super::renewal_rounds::RenewalRounds;
 use super::settings::Settings;
 use super::shared_queries::SharedQueries;
 use crate::limits;
@@ -59,6 +60,7 @@ pub(crate) struct Service<C> {
     pub(crate) open_calls: AtomicUsize,
     /// Renewals in flight on this thread's keep-alive streams.
     pub(crate) open_renewals: AtomicUsize,
+    pub(crate) renewal_rounds: Arc<RenewalRounds>,
     /// Call metrics of all threads.
     pub(crate) calls: Arc<Calls>,
     /// The requests of this thread. No other thread locks it.

@@ -32,6 +32,7 @@ mod net;
 mod node_backend;
 pub mod parsers;
 pub mod proxying;
+mod renewal_rounds;
 mod router;
 mod services;
 mod settings;

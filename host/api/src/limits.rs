@@ -140,6 +140,12 @@ pub const BROWSE_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// Renewals in flight per worker thread, divided among the keep-alive streams by `fair_share`. A
 /// stream may always have one. At its share, a stream reads no further request.
 pub const RENEWALS_PER_WORKER: usize = 16_384;
+/// The time between two quorum checks that periodic renewals share. It is the default heartbeat interval,
+/// so the members are awake at those times anyway.
+pub const RENEWAL_ROUND_INTERVAL: Duration = Duration::from_millis(100);
+/// A client that renews a lease again sooner may be waiting for each response, so it is not delayed.
+/// etcd's Go client checks every 500 ms which of its leases are due.
+pub const SHORTEST_RENEWAL_PERIOD: Duration = Duration::from_millis(500);
 
 // Limits of the load accounting and the request log.
 

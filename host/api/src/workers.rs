@@ -36,6 +36,7 @@ use super::net::connection_limit::ConnectionLimit;
 use super::net::listener::{Listeners, Port};
 use super::net::socket::Detached;
 use super::node_backend::NodeBackend;
+use super::renewal_rounds::RenewalRounds;
 use super::services::{cluster_status, load};
 use super::settings::Settings;
 use super::shared_queries::SharedQueries;
@@ -114,6 +115,7 @@ pub(crate) fn serve_with<C: Backend>(
     let connections = ConnectionLimit::of_process().limit;
     let clients = Arc::new(Clients::new(connections, settings.grpc.names_tenants));
     let (access, live_queries) = (Arc::<Access>::default(), Arc::<SharedQueries>::default());
+    let renewal_rounds = Arc::<RenewalRounds>::default();
     let console = start_console(&listeners, &settings);
     let export = settings.grpc.tracing.as_ref().map(Export::start).transpose()?;
     let (to_threads, load_requests): (_, Vec<_>) =
@@ -136,6 +138,7 @@ pub(crate) fn serve_with<C: Backend>(
             stopping: is_stopping.clone(),
             open_calls: AtomicUsize::new(0),
             open_renewals: AtomicUsize::new(0),
+            renewal_rounds: renewal_rounds.clone(),
             calls: calls.clone(),
             tally: Mutex::new(Tally::new(Instant::now())),
             load: load.clone(),

@@ -18,6 +18,9 @@ pub const TCP_KEEPALIVE_RETRY: Duration = Duration::from_secs(5);
 pub const TCP_KEEPALIVE_PROBES: u32 = 9;
 /// The time between two checks of an accepted connection that has undelivered data.
 pub const TCP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Those checks happen at multiples of this time, so that the checks of many connections share one wake-up
+/// of their thread, but do not all occupy the thread at once.
+pub const TCP_CHECK_ALIGNMENT: Duration = Duration::from_millis(100);
 /// How long the other host of such a connection must have acknowledged nothing to count as dead.
 pub const TCP_SILENCE: Duration = Duration::from_secs(55);
 /// The retransmissions that the host must also have left unanswered. The kernel doubles their

@@ -132,12 +132,12 @@ pub async fn run(
 /// Retries are safe: renewing a lease twice is harmless.
 async fn query_leader(leader: &LeaderClient, requests: &[TtlRequest]) -> TtlResponse {
     let leads = |ReadState { term, index }| TtlResponse::Leads { term, index };
-    let forward = |leader_id| async move {
+    let forward = |leader_id, vote| async move {
         let requests = requests
             .iter()
             .map(|request| pb::LeaseAsk { id: request.id, renew: request.renew })
             .collect();
-        let response = leader.peers().lease_times(leader_id, requests).await?;
+        let response = leader.peers().lease_times(leader_id, vote, requests).await?;
         Ok(response.map(|response| TtlResponse::Resolved(Ttls::from_pb(&response))))
     };
     leader.request(leads, forward).await

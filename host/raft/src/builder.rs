@@ -149,7 +149,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let Self { options, views, shared, flushes, proposal_sender, proposals, reads } = self;
         let Shared { handles, peers, log, sync_scheduler, .. } = shared;
         let request_timeout = options.request_timeout;
-        let leader = LeaderClient::new(raft.clone(), peers.clone());
+        let leader = LeaderClient::new(raft.clone(), peers.clone(), log.vote_reader());
         let membership =
             Arc::new(MembershipChanger::new(raft.clone(), peers.clone(), options.change_policy));
 
@@ -189,7 +189,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let (own_handle, published) = (handles.own(), Arc::new(Notify::new()));
         let proposer = Proposer::new(raft.clone(), peers.clone(), handles);
         tokio::spawn(proposer.run(proposals, drains));
-        tokio::spawn(read_index::serve_reads(leader.clone(), log, request_timeout, reads));
+        tokio::spawn(read_index::serve_reads(leader.clone(), request_timeout, reads));
         tokio::spawn(async move { own_handle.run().await });
         tokio::spawn(membership.clone().run());
         tokio::spawn(detect_removal(peers.clone(), elections.closed_streams()));

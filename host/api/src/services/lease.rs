@@ -2,7 +2,7 @@
 //! TTLs.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -26,6 +26,7 @@ use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::{self, EtcdRequest, Frame, InternalRequest};
 use crate::identity::{self, Caller};
 use crate::limits;
+use crate::renewal_rounds::Renewed;
 
 /// The TTL that etcd reports for a lease that does not exist.
 const NOT_FOUND_TTL: i64 = -1;
@@ -142,6 +143,7 @@ pub(crate) async fn keep_alive<C: LeaseBackend>(
 ) -> Result<Result<(), Status>, Disconnected> {
     let mut renewals = Renewals { open: FuturesOrdered::new(), of_thread: &service.open_renewals };
     let mut end = None;
+    let mut previous = None;
     loop {
         if renewals.is_empty()
             && let Some(end) = end.take()
@@ -153,7 +155,10 @@ pub(crate) async fn keep_alive<C: LeaseBackend>(
             biased;
             // Before `drive`, so that the responses of one batch are sent together.
             Some(renewed) = renewals.next() => match renewed {
-                Ok(frame) => responses.push_later(frame),
+                Ok((frame, renewed)) => {
+                    responses.push_later(frame);
+                    previous = Some(renewed);
+                }
                 Err(status) => return Ok(Err(status)),
             },
             driven = responses.drive() => driven?,
@@ -163,7 +168,7 @@ pub(crate) async fn keep_alive<C: LeaseBackend>(
                 };
                 match message.and_then(|message| message.map(request).transpose()) {
                     Ok(Some((id, bytes))) => {
-                        renewals.push(renew_and_record(service, caller, id, bytes));
+                        renewals.push(renew_and_record(service, caller, id, bytes, previous));
                     }
                     Ok(None) => end = Some(Ok(())),
                     Err(status) => end = Some(Err(status)),
@@ -214,25 +219,30 @@ async fn renew_and_record<C: LeaseBackend>(
     caller: Caller<'_>,
     id: i64,
     request_bytes: usize,
-) -> Result<Frame, Status> {
-    let started = Instant::now();
+    previous: Option<Renewed>,
+) -> Result<(Frame, Renewed), Status> {
+    let arrived = Instant::now();
+    let started = service.renewal_rounds.start_of(id, previous, arrived);
+    if started > arrived {
+        tokio::time::sleep_until(started.into()).await;
+    }
     let renewed = renew(service, caller, id).await;
     caller.account.notes().request_bytes = request_bytes;
-    let sent_bytes = renewed.as_ref().map_or(0, Frame::message_bytes);
+    let sent_bytes = renewed.as_ref().map_or(0, |(frame, _)| frame.message_bytes());
     let error = renewed.as_ref().err();
     let took = started.elapsed();
     let method = Method::LeaseKeepAlive;
     let path = KEEP_ALIVE;
     accounting::record(service, caller, &Ended { method, path, error, sent_bytes, started, took });
-    renewed
+    renewed.map(|(frame, ttl)| (frame, Renewed { id, arrived, ttl }))
 }
 
-/// Serves one request. A lease that does not exist gets a TTL of 0.
+/// Serves one request, and also returns the TTL. A lease that does not exist gets a TTL of 0.
 async fn renew<C: LeaseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     id: i64,
-) -> Result<Frame, Status> {
+) -> Result<(Frame, Duration), Status> {
     // Built before the renewal: a client must not see a lease alive at a revision at which it is
     // revoked.
     let header = service.header(service.backend.revision());
@@ -245,5 +255,6 @@ async fn renew<C: LeaseBackend>(
     };
     let response =
         pb::LeaseKeepAliveResponse { header: None, id, ttl: seconds.unwrap_or_default() };
-    Ok(Frame::response(&header, &response.encode_to_vec().into()))
+    let ttl = Duration::from_secs(response.ttl.max(0).cast_unsigned());
+    Ok((Frame::response(&header, &response.encode_to_vec().into()), ttl))
 }

@@ -19,13 +19,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use instar_config::logging;
+use instar_env::tick;
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
-use tokio::time::sleep;
+use tokio::time::sleep_until;
 
 use crate::limits;
 
@@ -88,7 +89,8 @@ impl Shared {
             self.written.notified().await;
             let mut silence = Silence::default();
             loop {
-                sleep(limits::TCP_CHECK_INTERVAL).await;
+                let rest = limits::TCP_CHECK_INTERVAL - limits::TCP_CHECK_ALIGNMENT;
+                sleep_until((tick::next(limits::TCP_CHECK_ALIGNMENT) + rest).into()).await;
                 match silence.judge(self.with_socket(Counters::read)?) {
                     Delivery::Complete => break,
                     Delivery::Pending => {}

@@ -23,8 +23,8 @@ use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use futures_util::{Stream, StreamExt, stream};
@@ -58,6 +58,17 @@ pub struct Recovered {
 #[derive(Clone)]
 pub struct LogStore {
     shared: Arc<Shared>,
+}
+
+/// Reads the log's vote without keeping the log open.
+#[derive(Clone)]
+pub struct VoteReader(Weak<Shared>);
+
+impl VoteReader {
+    /// Like [`LogStore::vote`]. Also `None` once the log is closed.
+    pub fn vote(&self) -> Option<Vote> {
+        self.0.upgrade()?.tail.lock().vote
+    }
 }
 
 struct Shared {
@@ -139,6 +150,10 @@ impl LogStore {
     /// The highest vote that this member has granted or is about to grant.
     pub fn vote(&self) -> Option<Vote> {
         self.shared.tail.lock().vote
+    }
+
+    pub fn vote_reader(&self) -> VoteReader {
+        VoteReader(Arc::downgrade(&self.shared))
     }
 
     /// When the vote for a candidate that has not won yet reached the disk, if `counts` accepts it.

@@ -113,6 +113,10 @@ pub fn vote_request(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>,
     Ok(VoteRequest::new(vote, types::optional_log_id_from_pb(request.last_log_id)?))
 }
 
+fn optional_vote(vote: Option<proto::instar::log::Vote>) -> Result<Option<Vote>, Status> {
+    vote.map(|vote| types::vote_from_pb(Some(vote))).transpose().map_err(invalid)
+}
+
 fn vote_response(response: openraft::raft::VoteResponse<TypeConfig>) -> pb::VoteResponse {
     pb::VoteResponse {
         vote: Some(types::vote_to_pb(&response.vote)),
@@ -172,8 +176,11 @@ impl PeerService {
     }
 
     /// Like `serves_as_leader`, but confirmed by a quorum.
-    async fn confirm(&self) -> Option<ReadState> {
-        if self.serves_as_leader() { self.leadership_check.confirm().await } else { None }
+    async fn confirm(&self, follower_id: u64, highest_vote: Option<Vote>) -> Option<ReadState> {
+        if !self.serves_as_leader() {
+            return None;
+        }
+        self.leadership_check.confirm_for(follower_id, highest_vote).await
     }
 
     fn admit(&self, identity: Option<&pb::Identity>) -> Result<u64, Status> {
@@ -310,8 +317,8 @@ impl Peer for PeerService {
         request: Request<pb::QueryRequest>,
     ) -> Result<Response<pb::QueryResponse>, Status> {
         let message = request.into_inner();
-        self.identity_check.admit_member(message.identity.as_ref())?;
-        let Some(ReadState { index, .. }) = self.confirm().await else {
+        let from = self.identity_check.admit_member(message.identity.as_ref())?;
+        let Some(ReadState { index, .. }) = self.confirm(from, None).await else {
             return Ok(Response::new(pb::QueryResponse::default()));
         };
         self.status.indices.wait_applied(index).await;
@@ -425,8 +432,7 @@ impl Peer for PeerService {
             let leadership_check = leadership_check.clone();
             async move {
                 let from = admitted?;
-                let vote = message.highest_vote.map(|vote| types::vote_from_pb(Some(vote)));
-                let vote = vote.transpose().map_err(invalid)?;
+                let vote = optional_vote(message.highest_vote)?;
                 let confirmed =
                     if is_leader { leadership_check.confirm_for(from, vote).await } else { None };
                 let clock = leadership_check.clock();
@@ -447,8 +453,9 @@ impl Peer for PeerService {
         request: Request<pb::LeaseTimesRequest>,
     ) -> Result<Response<pb::LeaseTimesResponse>, Status> {
         let message = request.into_inner();
-        self.identity_check.admit_member(message.identity.as_ref())?;
-        let Some(confirmed) = self.confirm().await else {
+        let from = self.identity_check.admit_member(message.identity.as_ref())?;
+        let vote = optional_vote(message.highest_vote)?;
+        let Some(confirmed) = self.confirm(from, vote).await else {
             return Ok(Response::new(pb::LeaseTimesResponse::default()));
         };
         let times = self.handler.lease_times(message.asks, confirmed);

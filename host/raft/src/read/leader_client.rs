@@ -7,9 +7,11 @@ use std::time::Duration;
 use instar_config::logging;
 
 use super::leadership_check::{LeadershipCheck, ReadState};
+use crate::log::store::VoteReader;
 use crate::state_machine::Raft;
 use crate::status::LeaderStatus;
 use crate::transport::client::{PeerError, Peers};
+use crate::types::Vote;
 
 /// The longest delay before retrying when there is no leader, or it gave no response.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -21,12 +23,13 @@ pub struct LeaderClient {
     leadership_check: Arc<LeadershipCheck>,
     peers: Arc<Peers>,
     leader: Arc<LeaderStatus>,
+    votes: VoteReader,
 }
 
 impl LeaderClient {
-    pub fn new(raft: Raft, peers: Arc<Peers>) -> Self {
+    pub(crate) fn new(raft: Raft, peers: Arc<Peers>, votes: VoteReader) -> Self {
         let leadership_check = Arc::new(LeadershipCheck::new(raft.clone(), peers.clone()));
-        Self { raft, leadership_check, leader: peers.status().leader.clone(), peers }
+        Self { raft, leadership_check, leader: peers.status().leader.clone(), peers, votes }
     }
 
     pub fn peers(&self) -> &Arc<Peers> {
@@ -43,11 +46,12 @@ impl LeaderClient {
 
     /// Retries until there is a response; the caller sets the timeout. `local` produces the
     /// response if this member leads. `remote` queries another leader, and returns `None` if that
-    /// one could not confirm its leadership.
+    /// one could not confirm its leadership. `remote` gets the leader's ID, and this member's highest
+    /// vote, which can save the leader a heartbeat.
     pub async fn request<Response, Pending>(
         &self,
         local: impl Fn(ReadState) -> Response,
-        remote: impl Fn(u64) -> Pending,
+        remote: impl Fn(u64, Option<Vote>) -> Pending,
     ) -> Response
     where
         Pending: Future<Output = Result<Option<Response>, PeerError>>,
@@ -59,7 +63,7 @@ impl LeaderClient {
                     // No timeout, since it would have to exceed any round trip. Pings detect a dead
                     // connection.
                     tokio::select! {
-                        response = remote(leader_id) => response.unwrap_or_else(|error| {
+                        response = remote(leader_id, self.votes.vote()) => response.unwrap_or_else(|error| {
                             logging::debug!(error = %error, "request to the leader failed");
                             None
                         }),

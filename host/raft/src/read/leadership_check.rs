@@ -4,9 +4,9 @@
 //! that arrives during a check waits for the next one, because leadership may have been lost between the
 //! start of the running check and the caller's request.
 //!
-//! A follower's read request carries the follower's highest vote, which proves as much as its response to a
-//! heartbeat would. If that follower and the leader form a quorum, as with three voters, no heartbeat is
-//! sent.
+//! A follower's read or lease request carries the follower's highest vote, which proves as much as its
+//! response to a heartbeat would. If that follower and the leader form a quorum, as with three voters, no
+//! heartbeat is sent.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -65,7 +65,7 @@ impl LeadershipCheck {
         response.await.ok().flatten()
     }
 
-    /// Like [`Self::confirm`], for a read that began before `follower_id` reported `highest_vote`.
+    /// Like [`Self::confirm`], for a request that began before `follower_id` reported `highest_vote`.
     pub async fn confirm_for(
         self: &Arc<Self>,
         follower_id: u64,
@@ -95,6 +95,7 @@ impl LeadershipCheck {
     }
 
     fn confirmed(&self, term: u64, index: u64) -> ReadState {
+        self.peers.status().quorum_clock.contact(Instant::now(), self.peers.election_timeout());
         // A leader without followers sends no heartbeat.
         self.peers.status().clock.observe_term(term);
         ReadState { term, index }
@@ -134,7 +135,6 @@ impl LeadershipCheck {
             LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(election_timeout * 3);
         match self.raft.get_read_linearizer(option).await {
             Ok(linearizer) => {
-                self.peers.status().quorum_clock.contact(Instant::now(), election_timeout);
                 let read_log_id = *linearizer.read_log_id().log_id();
                 // An index from an earlier term could miss writes that were acknowledged in it.
                 assert_eq!(read_log_id.leader_id.node_id, self.peers.own_id());

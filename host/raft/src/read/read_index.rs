@@ -13,12 +13,10 @@ use tokio::sync::mpsc;
 use super::leader_client::LeaderClient;
 use crate::error::ProposeError;
 use crate::handle::ReadIndexBatch;
-use crate::log::store::LogStore;
 
 /// Runs ReadIndex rounds on the Raft runtime until all senders are gone.
 pub async fn serve_reads(
     leader: LeaderClient,
-    log: LogStore,
     request_timeout: Duration,
     mut batches: mpsc::Receiver<ReadIndexBatch>,
 ) {
@@ -32,7 +30,7 @@ pub async fn serve_reads(
             {
                 return;
             }
-            let request = |leader_id| leader.peers().read_index(leader_id, log.vote());
+            let request = |leader_id, vote| leader.peers().read_index(leader_id, vote);
             let index = leader.request(|confirmed| confirmed.index, request).await;
             if !Bug::ReadBeforeApply.is_planted() {
                 leader.peers().status().indices.wait_applied(index).await;

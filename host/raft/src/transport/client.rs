@@ -270,10 +270,15 @@ impl Peers {
     pub async fn lease_times(
         &self,
         leader_id: u64,
+        highest_vote: Option<Vote>,
         asks: Vec<pb::LeaseAsk>,
     ) -> Result<Option<pb::LeaseTimesResponse>, PeerError> {
         let count = asks.len();
-        let request = pb::LeaseTimesRequest { identity: Some(self.identity(leader_id)), asks };
+        let request = pb::LeaseTimesRequest {
+            identity: Some(self.identity(leader_id)),
+            highest_vote: highest_vote.as_ref().map(types::vote_to_pb),
+            asks,
+        };
         let response = self
             .client(leader_id, Purpose::Request)
             .await?
