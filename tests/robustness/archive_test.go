@@ -1,5 +1,5 @@
 // Reads the committed requests from the cluster's archive, where etcd's suite reads them from the WAL. Unlike a
-// member's log, the archive keeps entries that were purged. docs/on-disk-format.md describes its objects.
+// member's log, the archive keeps entries that were purged. host/archive/src describes its objects.
 
 package robustness
 

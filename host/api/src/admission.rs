@@ -1,4 +1,14 @@
 //! Passes requests through the scheduler: determines each request's client, and waits until the request may run.
+//!
+//! The size of a write includes the work that it is expected to take on the apply thread:
+//!
+//! - A compare of a range: 256 bytes per key.
+//! - A compare of values or leases; a put with `ignore_value`: 512 bytes per key, and twice the size of the values.
+//! - A range delete; the revocation of a lease: 2 KiB per key.
+//! - Modules: a byte for 16 units of fuel, averaged over the client's recent writes. A tenant's first calls outside a
+//!   transaction count as 256 KiB.
+//!
+//! `host/api/resources.md` lists the resources that each method uses, and how clients share them.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -4,6 +4,20 @@
 //! Every member logs a change when it applies it, so entries that are replayed after a crash are
 //! logged again, with the same `index`. Rejected requests are not logged. Fields are picked one by
 //! one: a request is never printed whole, because it may hold a password hash.
+//!
+//! The server has these messages in common with etcd. Other modules log those about connections, snapshots and
+//! defragmentation. A field that is a list is one comma-separated string.
+//!
+//! - Authentication: `enabled authentication`, `disabled authentication`.
+//! - Users: `added a user`, `deleted a user`, `changed a password of a user`, `granted a role to a user`,
+//!   `revoked a role from a user`.
+//! - Roles: `created a role`, `deleted a role`, `granted/updated a permission to a user`,
+//!   `revoked a permission on range`.
+//! - Members: `added member`, `promote member`, `updated member`, `removed member`,
+//!   `established TCP streaming connection with remote peer`.
+//! - Alarms: `alarm raised`, `alarm disarmed`.
+//! - Maintenance: `compact tree index`, `finished scheduled compaction`, `saved snapshot`, `compacted Raft logs`,
+//!   `finished defragment`, `successfully sent database snapshot to client`.
 
 use std::time::Instant;
 

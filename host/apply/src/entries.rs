@@ -1,4 +1,26 @@
 //! Extracts commands from log entries, and advances the applied state past them.
+//!
+//! Sizes in parentheses are in bytes, and numbers are little-endian. Each applied command updates the digest in three
+//! steps, each of which computes an XXH3-128 hash.
+//!
+//! 1. **The writes hash** covers the command's writes in call order, including writes to derived tables. Each write is:
+//!    operation (1; 1 for put, 2 for delete), table (4), key length (4), value length (4), key, value. A range deletion
+//!    counts as one deletion for each row that it found, in ascending order.
+//! 2. **The outcome hash** covers the writes hash (16), followed by these fields, each encoded as its length (8) and
+//!    its bytes:
+//!    - for a success, an empty field and the response body;
+//!    - for a rejection, the gRPC code (4) and, in `wasmtime-48/3` only, the message;
+//!    - the revision after the command (8);
+//!    - for each event, its table (4) and its key.
+//! 3. **The new digest** covers the previous digest (16), the entry's index (8), and the outcome hash (16).
+//!
+//! If modules are involved in an entry, step 3 uses an extended outcome hash. It covers the outcome hash of each step
+//! of the entry that was not undone (16 each), the hash of the writes to the host's table (16, computed as in step 1),
+//! and, unless the request was rejected, the response body that the client receives.
+//!
+//! Entries without a command, and entries whose command was proposed for another term, leave the digest unchanged. The
+//! initial digest is all zeros. In a state restored from a backup, it is the XXH3-128 of the rows, encoded as in a
+//! snapshot.
 
 use instar_env::RarePath;
 use instar_raft::types::{self, Command, Entry, ProposalId};

@@ -2,6 +2,38 @@
 //! readiness reports.
 //!
 //! The table is durable and part of every snapshot. No state machine can access it.
+//!
+//! Table 4294901760, `instar-machines`, holds the uploaded state machines and modules. Each key begins with its kind
+//! (1 byte), and numbers in keys are big-endian. Each item gives the key, and then the value. Sizes in parentheses are
+//! in bytes, and `MODULE` stands for a module's name and a zero byte.
+//!
+//! - Kind 0: `Slots`, the active and previous state machines, the schema of the data, and the execution environment.
+//! - Kind 1, then a component's SHA-256 (32): `Blob`, how much of it has been uploaded.
+//! - Kind 2, then the same, and a chunk number from 0 (4): that chunk.
+//! - Kind 3, then the same SHA-256, and a member ID (8): `Ready`, the result of preparing it on that member.
+//! - Kind 16, then a module's name: `ModuleSlot`.
+//! - Kind 17, then `MODULE`, a private row's key: its value.
+//! - Kind 18, then `MODULE`, a timer's name: `ModuleTimer`.
+//! - Kind 19, then `MODULE`, the due time (8), the timer's name: empty. It orders the timers.
+//! - Kind 20: `WallClock`, the latest time that a module has seen.
+//! - Kind 21, then `MODULE`, a hash of a user name and a request ID (16): `CallRecord`, that call's result.
+//! - Kind 22, then `MODULE`, the call's replicated time (8), the same hash: `CallRecordSize`. It orders the records.
+//! - Kind 23, then `MODULE`, optionally a hash of a user name (16): `CallRecordSize` of all its records, or of that
+//!   user's.
+//! - Kind 24, then `MODULE`: `FailedStep`, where its activation hook stopped.
+//! - Kind 25: `FormerMounts`, the prefixes that still reject puts.
+//! - Kind 26, then `MODULE`: empty. It says that a tenant has stored something in the module.
+//! - Kind 26, then `MODULE`, 17 or 18 (1), a row's key or a timer's name: `TenantRows`, its tenant and size.
+//! - Kind 26, then `MODULE`, 0 (1), a tenant's name, `/` and its ID in decimal: `TenantRows`, the sum of its sizes.
+//! - Kind 32: `PutTokenKey`, the key that signs user tokens.
+//! - Kind 33: empty. It marks a state that was taken over from etcd.
+//! - Kind 34: `SignOutCount`.
+//! - Kind 34, then a hash of a user name (16): `EndedTokens`, the tokens that this user has ended by signing out.
+//! - Kind 35: `IndexOffset`, what modules see added to the log index since revisions were skipped.
+//! - Kind 36: `ClusterLimits`, the quota and the retention that are set for the cluster.
+//!
+//! The hashes of a call or a user are the first 16 bytes of the SHA-256 of their strings, each preceded by its length
+//! (8 bytes, big-endian).
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

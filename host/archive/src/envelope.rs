@@ -3,6 +3,18 @@
 //!
 //! The header repeats the object's name, so that a renamed object is detected. The content is
 //! untrusted until [`Reader::finish`] has succeeded.
+//!
+//! An object is one LZ4 frame with checksums, inside an age file if its name says so. Numbers are little-endian, and a
+//! *string* is a 4-byte length followed by that many bytes.
+//!
+//! - Every object begins with `INSTARAR`, the version 1 (4 bytes), and its name as a string.
+//! - A base continues with the state machine that the cluster started with, as a string that is empty if it is unknown.
+//!   The rest is a snapshot.
+//! - A segment continues with the entries from `FIRST` to `INDEX`, each an `instar.log.Entry` in a string, and ends
+//!   with the state digest after the last entry (16 bytes).
+//!
+//! The key that signs tokens is replaced by zeros, in its row and in `PutTokenKey` commands. That changes no digest: a
+//! chain starts only once the state has a key, and later commands then have no effect.
 
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read, Write};

@@ -9,9 +9,10 @@
 //! - `clock`: corrects times that a wrong clock has given.
 //! - `job`: the messages between `instarctl` and the server binary, which replays an archive.
 //!
-//! The server uploads and replays the objects. `docs/on-disk-format.md` specifies them.
+//! The server uploads and replays the objects. `object` and `envelope` specify them.
 //!
 //! Invariants:
+//! - An object is never replaced, and appears whole or not at all.
 //! - Two objects with one name have the same content, so uploads need no lock.
 //! - All objects of a chain belong to one Raft log, and its segments leave out no entry. They may
 //!   overlap.

@@ -1,5 +1,30 @@
 //! The names of archived objects. A name holds everything that is needed to choose among objects, so listing
 //! or expiring them needs no private key.
+//!
+//! An archive holds objects with these names. A reader ignores all others.
+//!
+//! ```text
+//! CLUSTER-GENERATION/NUMBER-MEMBER/base/INDEX-REVISION-TIME[.hHISTORY][.kKEYS].lz4[.age]
+//! CLUSTER-GENERATION/NUMBER-MEMBER/log/INDEX-REVISION-TIME-FIRST-CHECKSUM[.fork][.kKEYS].lz4[.age]
+//! ```
+//!
+//! - `CLUSTER` (16 hex digits): the cluster ID.
+//! - `GENERATION` (8 hex digits): the start of the SHA-256 of `instar archive` and the key that signs tokens. A restore
+//!   changes that key. After `--force-new-cluster`, the hash also covers the history's ID (8 bytes, big-endian).
+//! - `NUMBER`, `MEMBER` (at least 6 digits; 16 hex digits): a *chain*: its number from 1, and the ID of the member that
+//!   started it.
+//! - `INDEX` (20 digits): the last log entry that the object covers.
+//! - `REVISION` (decimal): the revision after that entry.
+//! - `TIME` (decimal): when the uploader read that position, in milliseconds since 1970.
+//! - `FIRST` (decimal): the first entry of a *segment*.
+//! - `CHECKSUM` (16 hex digits): the checksum of its last entry, as archived.
+//! - `HISTORY` (16 hex digits, and perhaps `-restored` or `-forced`, `-ANCESTOR-REVISION`): the history's ID. After a
+//!   restore or `--force-new-cluster`, also the ID of its ancestor, and the revision at which it branched off.
+//! - `KEYS` (8 hex digits): the start of the SHA-256 of the recipients: in lower case, sorted, and joined by commas.
+//!
+//! `fork` marks the first segment of a chain if its writer's log differed from the previous chain's. Names with
+//! `HISTORY`, `KEYS` or `fork` are format 2. Members write them only once the cluster has a history ID, because earlier
+//! releases ignore such names.
 
 use std::fmt;
 

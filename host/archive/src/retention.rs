@@ -5,6 +5,12 @@
 //! - After the expired objects are deleted, the archive can still restore every point since the cutoff, and
 //!   its latest point however old that is.
 //! - A clock that jumps ahead moves the cutoff only by a bounded step, so it cannot expire the whole archive.
+//!
+//! Retention keeps a chain's last base from before the cutoff, and deletes the objects that precede that base, bases
+//! first. It deletes an older chain once all of that chain is before the cutoff, and the current chain has a base.
+//!
+//! An object's age is the sum of the pauses between uploads. Each pause counts as at most `--archive-base-interval` or
+//! an eighth of the retention, whichever is less.
 
 use std::time::Duration;
 

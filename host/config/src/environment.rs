@@ -1,6 +1,6 @@
 //! Execution environments: the versions of everything that the host decides about the result of an entry.
 //!
-//! An environment covers how guests run (`docs/execution.md`), limits, the host's own commands,
+//! An environment covers how guests run (`docs/contributing/execution.md`), limits, the host's own commands,
 //! the inputs of the digest, and the formats that members write. The replicated state names the
 //! cluster's environment (`apply/src/machine/environment.rs` in the server).
 //!
@@ -8,6 +8,29 @@
 //! - A member serves in [`Environment::NEWEST`] and [`Environment::PREVIOUS`]. It replays the entries of
 //!   older ones by the rules in `earlier`, and then leaves them.
 //! - A name is only an identifier. The order of environments is that of the variants.
+//!
+//! What each environment adds to the log and the state. A *kind* is a kind of row in the host's table
+//! (`apply/src/host_table.rs` in the server).
+//!
+//! - `wasmtime-48/3`, or empty: the first version.
+//! - `wasmtime-48/6`: `Slots.architecture`, `ModuleSlot.failure_policy` and `.settings`, the kinds 18 to 20, and the
+//!   commands `ConfigureModule` and `FireTimer`. Results depend on `Command.wall_time_ms` and `CallModule.identity`.
+//!   `ModuleSlot.last_failure` and `Migration.failure` hold a fault code instead of a message.
+//! - `wasmtime-48/8`: `ModuleSettings.mount`, `ActivateModule.has_activation_hook`, the kinds 21 to 23, and
+//!   `Member.is_replica`, `.zone` and `.leader_priority`. The digest covers a response before its deferred reads run.
+//! - `instar/9`: the command `BeginHistory`, `StoredMembership.history`, `CallRecord.time_ms`, `CallRecordSize.user`,
+//!   the timer `instar.request-ids`, the users' rows of kind 23, and the kinds 24 and 25. `Slots.architecture` is
+//!   empty.
+//! - `instar/10`: the command `Repair`, `Rollback.for_query`, `Slots.rolled_back` and `.unchecked_rollback`,
+//!   `Migration.step_limit`, `Ready.dry_run`, and the checksum of a range.
+//! - `instar/11`: the command `DiscardUpload`, `Command.disks_are_full`, `Activate.without_voters`,
+//!   `DryRun.migration_load`, the kind 26, and uploads for version 3 of the machine interface.
+//! - `instar/12`: the command `AcknowledgeReactions`, `ActivateModule.is_rollback`, `ModuleSlot.rollback` and
+//!   `.missed_reactions`, and `Blob.is_passed_over`. The host appends `ModuleLeases` to a module's writes.
+//! - `instar/13`: the commands `RecordUpgrade`, `SignOut`, `ReleaseMount`, `SetLimits` and `SkipRevisions`, the kinds
+//!   34 and 36, the effect of the kind 35, former mounts without an end, the timer `instar.enabled`, pages for `admit`,
+//!   `Slots.upgrade`, `Settle.upgrade`, `Activate.is_upgrade`, `ActivateModule.replaces` and
+//!   `expected_settings_version`.
 
 use std::fmt;
 

@@ -2,6 +2,9 @@
 //!
 //! The file is not synced. Times that a crash loses are mostly recorded again when the log is
 //! replayed; the rest stay unknown.
+//!
+//! `member/times` holds `INSTARTM`, the version 1 (4 bytes), and records of a first and a last revision, their time in
+//! milliseconds, and the checksum of those three (8 bytes each). It is rewritten through `times.new`.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};

@@ -1,4 +1,18 @@
 //! The applied state (etcd: consistent index), which is committed atomically with the tables.
+//!
+//! Its encoding, with little-endian numbers:
+//!
+//! - Offset 0, 1 byte: the version, 1 to 4, the format of the state file.
+//! - Offset 1, 1 byte: 1 if an entry has been applied. Otherwise 0, and the next three fields are 0.
+//! - Offset 2, 8 bytes: term of the last applied entry.
+//! - Offset 10, 8 bytes: ID of the leader that created that entry.
+//! - Offset 18, 8 bytes: index of that entry.
+//! - Offset 26, 8 bytes: replicated time, in milliseconds.
+//! - Offset 34, 8 bytes: the state machine's revision.
+//! - Offset 42, 16 bytes: the digest.
+//! - Offset 58, 32 bytes: SHA-256 of the state machine that is active after that entry. Zeros before the first entry.
+//! - Offset 90, the rest: `instar.log.StoredMembership`, with the membership, the IDs of all members ever removed, and
+//!   from `instar/9` on the history.
 
 use bytes::Bytes;
 pub use instar_config::StateFormat;
@@ -39,7 +53,7 @@ impl AppliedState {
         self.applied.map_or(0, |applied| applied.index)
     }
 
-    /// Encodes the on-disk form, which `docs/on-disk-format.md` describes.
+    /// Encodes the on-disk form, which the header of this file describes.
     pub fn encode(&self) -> Vec<u8> {
         let applied = self.applied.unwrap_or(AppliedId { term: 0, leader_id: 0, index: 0 });
         let mut out = Vec::with_capacity(FIXED_BYTES + self.membership.len());

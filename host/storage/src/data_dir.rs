@@ -29,6 +29,17 @@
 //!
 //! If a directory is rejected, nothing on disk changes, except that the log may have moved (`--wal-dir`).
 //! Taking the lock creates no file.
+//!
+//! The file `identity` has little-endian numbers, and an XXH3-64 checksum:
+//!
+//! | Offset | Bytes | Content |
+//! |---|---|---|
+//! | 0 | 8 | `INSTARID` |
+//! | 8 | 4 | Version: 1 |
+//! | 12 | 8 | Cluster ID |
+//! | 20 | 8 | Member ID |
+//! | 28 | 16 | Incarnation: a random value chosen when the directory was created |
+//! | 44 | 8 | Checksum of bytes 0 to 43 |
 
 use std::ffi::OsStr;
 use std::fs::{self, File, TryLockError};

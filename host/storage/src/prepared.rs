@@ -7,6 +7,10 @@
 //!
 //! Invariant: the identity file moves last. While it is still in `member.new`, the member has not used any
 //! other file, so an interrupted move can be undone.
+//!
+//! If `member` is a link or a mount point, the set-aside directories are inside it too. While files move into a
+//! set-aside directory, the link `.moving` names that directory, so that the next start can complete an interrupted
+//! move.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;

@@ -16,6 +16,9 @@
 //! - The record exists from just before the fence is set until the member has an identity file. `etcd-backup`
 //!   is read only during that time, so a member that later loses its state never falls back to etcd's stale
 //!   data.
+//!
+//! The record is a `TakeoverRecord` and its checksum (8 bytes): the member's vote, and the state that it has accepted.
+//! The chosen state's files are renamed into `member`, `identity` last. The new log begins after etcd's last entry.
 
 use std::fs;
 use std::io::{self, Write};

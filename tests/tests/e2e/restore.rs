@@ -47,7 +47,7 @@ async fn write_history(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// As in docs/on-disk-format.md.
+/// As in `ctl/src/commands/migrate/records.rs`.
 fn is_record_of_migrate(lease: i64) -> bool {
     (0x70_726f_6d6b..=0x70_726f_6d6f).contains(&(lease >> 24))
 }

@@ -5,11 +5,23 @@
 //!
 //! Each record is a lease without keys, because etcd also stores those durably, and they change no key, no revision
 //! and no HashKV. A record's lease ID ends with part of its cluster's ID, so a record that a snapshot carries into
-//! another cluster is ignored there. `docs/on-disk-format.md` has the format.
+//! another cluster is ignored there.
 //!
 //! Invariants:
 //! - A cluster's own promotion is never revoked.
 //! - While a rest record exists, `migrate` writes no revision. A client therefore wrote any later revision.
+//!
+//! The low 24 bits of a record's lease ID are those of the cluster's ID. A record with other low bits is revoked. Each
+//! item gives the high 40 bits of the ID and the granted TTL in seconds, and then the meaning.
+//!
+//! - `0x70726f6d6f`, with the TTL 3,153,600,000: the cluster is promoted.
+//! - `0x70726f6d6e`, with the TTL 3,153,600,000 plus the revision modulo 2^30: `migrate` has copied everything up to
+//!   that revision, and has no write in flight. `migrate` revokes this lease before it writes the next revision.
+//! - `0x70726f6d6d`, with the TTL 3,600: the migration is complete, so a promotion skips no revisions.
+//! - `0x70726f6d6d`, with the TTL 3,153,600,000: a promotion has not skipped revisions yet.
+//! - `0x70726f6d6c`, with the TTL 3,153,600,000: the old cluster has modules or tenants' limits that this cluster
+//!   lacks, so a promotion needs `--allow-mounts`.
+//! - `0x70726f6d6b`, with the TTL 3,153,600,000: `migrate` has run against this cluster, which is not promoted yet.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

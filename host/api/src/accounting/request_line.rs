@@ -1,4 +1,13 @@
 //! A line of the request log. docs/overload.md describes it.
+//!
+//! A filter by prefix also passes ranges that overlap the prefix, and a filter for writes also passes writes that
+//! failed. A line has no error text. With a filter by prefix:
+//!
+//! - `key` of a transaction is the first key under the prefix that it changed, or else the first that passes the
+//!   filters.
+//! - `changed` says whether a request put a key under the prefix, or deleted any in an overlapping range.
+//! - `lease` and `key` of a revocation are the lease, and its first key under the prefix. Reading that key costs a
+//!   quorum check, and misses a key that is attached at the same moment.
 
 use std::cell::LazyCell;
 

@@ -1,4 +1,4 @@
-//! A new method or route fails here until the manual says what it uses, and how that is shared.
+//! A new method or route fails here until `host/api/resources.md` says what it uses, and how that is shared.
 
 use crate::grpc::descriptors;
 use crate::grpc::method::SERVICES;
@@ -6,7 +6,7 @@ use crate::http::routes::PATHS;
 
 #[test]
 fn manual_has_one_row_for_every_method_and_route() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/contributing/scheduler.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/resources.md");
     let page = std::fs::read_to_string(page).unwrap();
     let rows = page.lines().skip_while(|line| !line.starts_with("| Methods and paths")).skip(2);
     let mut listed = Vec::new();

@@ -1,7 +1,7 @@
 //! Counts the private rows and timers that each tenant's calls have stored in a module.
 //!
 //! A row belongs to the tenant whose call wrote it last. If a timer, a reaction or another caller replaces
-//! or moves a tenant's row, the new row stays that tenant's. `docs/on-disk-format.md` has the layout.
+//! or moves a tenant's row, the new row stays that tenant's. `host_table.rs` has the layout.
 //!
 //! Invariants:
 //! - A tenant's sum is that of the sizes in its records.

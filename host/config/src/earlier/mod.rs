@@ -8,6 +8,14 @@
 //!   at the first opportunity.
 //! - Each rule has a recorded log whose digest changes without the rule (`tests/releases`).
 //! - A released row never changes.
+//!
+//! How guests ran in `wasmtime-48/3` and `wasmtime-48/6`, the environments of the first two releases:
+//!
+//! - Function calls cost less fuel, because the stack is not counted. Floats, vectors, bulk instructions and table
+//!   elements are cheaper too, and a version 2 module can access all the memory of its budget. `wasmtime-48/3` stores
+//!   the text of a fault instead of its code.
+//! - A guest gets 512 KiB of native stack, and the depth at which it overflows differs between CPUs and builds. Endless
+//!   recursion overflows everywhere. `docs/upgrading.md` has the consequences for operators.
 
 mod rows;
 mod rules;

@@ -2,6 +2,9 @@
 //!
 //! The file is not synced. An older copy has lower ages, and a damaged one counts as empty. Both
 //! only delay a compaction.
+//!
+//! `member/compaction` holds `INSTARAC`, the version 1 (4 bytes), pairs of a revision and its minimum age in
+//! milliseconds (8 bytes each), and the checksum of all that (8 bytes). It is rewritten through `compaction.new`.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};

@@ -9,6 +9,15 @@
 //! - Memory is bounded whatever clients send: names are cut off, and counted in a [`Sketch`].
 //! - Counting a request takes no lock that another thread uses. It allocates only for a name that
 //!   is new in the current interval.
+//!
+//! How `instarctl top` counts:
+//!
+//! - The estimated work is 20 µs per request, 10 ns per byte in, 1 ns per byte out, and the time of large reads and
+//!   module queries.
+//! - `--by prefix` descends to the `/` at which keys differ, unless a prefix has over 128 branches. A range counts
+//!   under the prefix that its keys share, and a transaction under its first key.
+//! - `\xNN` in a name stands for an unprintable byte.
+//! - `--by size` leaves out the overhead of storage.
 
 mod account;
 mod leases;

@@ -3,6 +3,11 @@
 //! A connection that reads its responses slowly therefore delays only its own reads, and holds only
 //! a part of its client's memory budget. Small, large and huge reads have separate limits, so a
 //! request for one page of a list never waits behind a huge list.
+//!
+//! A connection may have 32 small, 8 large and 2 huge range reads with unsent responses. Unsent large responses, and
+//! separately huge ones, may hold 128 MiB per client and 512 MiB in all, or less under a memory limit. Further reads of
+//! that size wait. Towards these limits, a large response counts as at most 4 MiB and a huge one as at most 16 MiB.
+//! `runtime/src/response_memory.rs` bounds the real memory use.
 
 use std::sync::Arc;
 

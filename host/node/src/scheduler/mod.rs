@@ -25,6 +25,37 @@
 //!   request timeout, or if the member has no memory for its response. It has then had no effect.
 //! - Dropping the future of a waiting request removes it from its queue.
 //! - A [`Slot`] is the one record of a request's client, queue time and cost.
+//!
+//! # Shares
+//!
+//! Within a queue, clients get equal shares, measured by the time that their reads take and the bytes that they
+//! transfer. A request waits while its client, or all clients together, have this much in flight. `crate::limits` has
+//! the reasons.
+//!
+//! | Queue | For one client | For all clients |
+//! |---|---|---|
+//! | Small `writes` | 4 MiB, counting 1 KiB extra per write | 6 to 8 MiB |
+//! | Small `reads` | 16 range reads per client thread | 32 to 40 per client thread |
+//! | Large `writes` | 16 MiB, or 2 MiB while small requests arrive | Twice that |
+//! | Large `reads`; `huge_reads` | One per client thread, up to 12, or fewer with little memory | 1.5 times that |
+//! | `slices`, including watch history | One per client thread | The same |
+//! | `module_queries`; `backups` | 3 | 4 |
+//! | `scans` | One step of a search | The same |
+//! | `passwords`, and `logins` before it | One check per two client threads | The same |
+//! | `peer_queries` | 8 | No limit |
+//!
+//! For password checks, users take turns, and so do the addresses that give one user's name.
+//!
+//! # The cost of other work
+//!
+//! - A permission check takes one index lookup for each of the user's roles. Its cost does not grow with the number of
+//!   permissions in a role, or with the number of keys attached to a lease.
+//! - Counting the keys in a range takes logarithmic time at the current revision. The same holds at a recent revision,
+//!   because each member remembers the last 1 MiB of keys that were created or deleted since it started. At an older
+//!   revision, a count may scan the keys.
+//! - The time of a range delete grows with the number and length of its keys. It reads their values only for `prev_kv`,
+//!   or for a module that reacts to those keys.
+//! - The member's caches grow with the state file, except during a backup or another long read.
 
 mod allowance;
 mod client;

@@ -1,4 +1,5 @@
-//! Tests that the rows and digests that the host writes match docs/on-disk-format.md byte for byte.
+//! Tests that the rows and digests that the host writes match their specification byte for byte.
+//! docs/on-disk-format.md says where each is specified.
 
 use std::ops::ControlFlow;
 

@@ -8,6 +8,9 @@
 //!
 //! A leader whose disk has no room also transfers leadership, whatever the priorities, if the other voters
 //! with room form a quorum.
+//!
+//! Before a transfer to a voter of higher priority, that voter tests its links with large messages. If it loses them,
+//! the leader logs `not transferring leadership`, and tries again later.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -12,6 +12,19 @@
 //! - The timeout runs only while the follower responds to heartbeats, and this member is not suspended.
 //! - Only an acknowledged entry shows that a new connection works, because a link with a wrong MTU still
 //!   delivers the first bytes of each connection.
+//!
+//! The steps, in election timeouts (T):
+//!
+//! 1. If no byte reaches the follower for 2 T and two round trips, or an acknowledgement does not reach the leader in
+//!    that time, the leader logs `gets no entries; reconnecting` and opens a new connection.
+//! 2. If the new connection makes no progress either, for twice that time, the follower is in the serving state
+//!    `no_entries`.
+//! 3. If the leader has no quorum without such followers, it is in the state `cannot_commit`, and logs their names. It
+//!    steps down if the other members are a quorum, and starts no election for 5 T.
+//!
+//! With TLS between peers, a handshake that hangs adds up to 10 s to each step. A member that the leader cannot connect
+//! to at all asks the other members after 5 T. If a quorum of them serves, that member is in the state `no_entries`
+//! too.
 
 use std::time::{Duration, Instant};
 

@@ -7,6 +7,14 @@
 //!
 //! Invariant: a file is native code, so it is loaded only from a directory that the operator has
 //! named, or that no other user can write to (`ownership`).
+//!
+//! A component's file is `HASH-wasmtime-VERSION.cwasm`. `HASH` is its SHA-256, and `VERSION` has the versions of
+//! Wasmtime and of Instar's rewrites, and the architecture, as in `48.0.12-2-x86_64`. The code for environments after
+//! `wasmtime-48/6` is a second file, with `-bounded`. A file is first written as `….PID.tmp`. In a directory that
+//! several processes share, the writer holds the lock `….lock`.
+//!
+//! In `instar.cwasm` and the user's cache, the checksum's seed covers the component and the compiler's settings.
+//! `instar.cwasm` holds both kinds of code, each after its length (8 bytes).
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};

@@ -11,6 +11,22 @@
 //! Code is generated for the architecture's baseline, so on x86-64 rounding and shuffles are calls
 //! into the host. Multiplying, dividing and taking the root of floats cost more than was measured,
 //! because some CPUs handle denormal numbers in microcode.
+//!
+//! | Instructions | Module | State machine |
+//! |---|--:|--:|
+//! | `nop`, `drop`, `block`, `loop`, `else`, `end`, `return`, `unreachable` | 0 | 0 |
+//! | Most others on integers, locals and globals, and branches | 1 | 1 |
+//! | A direct call | 2 | 2 |
+//! | An indirect call | 4 | 4 |
+//! | Integer division | 12 | 4 or 8 |
+//! | On floats and vectors | 1 to 32 | 1 to 32 |
+//! | A plain load | 100 | 1 |
+//! | A plain store | 8 | 1 |
+//! | Each byte of `memory.copy`, `memory.fill` and `memory.init` | 1 | 1 |
+//! | Each element of `table.copy` and `table.init` | 8 | 8 |
+//! | Each element of `table.fill` and `table.grow` | 2 | 2 |
+//! | `memory.grow` | 200 | 200 |
+//! | Each page that `memory.grow` asks for, granted or not | 200, except in a version 2 module | 200 |
 
 use wasmtime::wasmparser::{Operator, for_each_operator};
 

@@ -1,12 +1,55 @@
 //! Decides what a starting member does. Nothing here reads, waits or changes anything.
 //!
-//! docs/failures.md has the rules, and `tests` checks these rules for every combination of facts:
+//! docs/failures.md has a summary for operators. `tests` checks these rules for every combination of facts:
 //! - With incomplete evidence, the member keeps its data and waits.
 //! - It bootstraps a new cluster only if there is no evidence that the cluster already exists.
 //! - It moves its data aside only to join a cluster that is known to have all that data, and deletes no other data.
 //! - `--force-new-cluster` never creates a second cluster at the addresses of a running one.
 //! - A removed member takes no other member's place.
 //! - The membership changes only for a member that can write its disk.
+//!
+//! # With `--auto-join` and an empty data directory
+//!
+//! The member asks the peers in `--initial-cluster`, and the first case that fits applies:
+//!
+//! 1. The leaders of two different clusters respond, and the member could belong to either. It waits.
+//! 2. A leader has a member with the same name or peer URL. The new member replaces that one, under a new ID and in the
+//!    same role.
+//! 3. A leader responds, but has no such member. The member is added as a voter, or with `--auto-join-replica` as a
+//!    replica. If the member or the leader has `--auto-join-replace-only`, the member instead waits until you run
+//!    `member add`.
+//! 4. A peer has data, but there is no leader. The member waits for a quorum.
+//! 5. There is evidence that the cluster already exists. The member waits. Each of these counts as evidence:
+//!    - The member has `--initial-cluster-state=existing` or `--auto-join-replica`.
+//!    - Its data directory has a `member.set-aside` directory (see below).
+//!    - Its `--wal-dir` has a log that belonged to this data directory.
+//!    - A member that is not in its `--initial-cluster` has contacted it as a peer.
+//!    - Its archive has data of this cluster ID, or cannot be listed.
+//! 6. All other members in `--initial-cluster` respond, and they too are empty and have no such evidence. After two
+//!    election timeouts, and 5 s more if peers have host names, they create a new cluster together.
+//! 7. Otherwise, the member waits.
+//!
+//! # With `--auto-join` and unusable data
+//!
+//! A member's data is unusable if its log or its `identity` file is damaged, if it is an outdated copy, or if its
+//! member ID was removed. The first case that fits applies:
+//!
+//! 1. No cluster with a leader is known to have the member's data. The member waits, and keeps its data. If another
+//!    member has removed it with `--force-new-cluster`, it exits instead.
+//! 2. The cluster still lists the member's ID, or lists another ID at the peer URL on which this member listens. The
+//!    member replaces that entry under a new ID, and renames its `member` directory to `member.set-aside`.
+//! 3. Otherwise the member was removed, and it exits. Stop it for good, because with an empty data directory it could
+//!    be added again.
+//!
+//! A cluster is known to have a member's data if both have the same history. The same holds if the cluster was restored
+//! or rebuilt from the member's history, at the member's revision or a later one.
+//!
+//! If a `member.set-aside` already exists, the member deletes it only if the cluster has its data too. Otherwise the
+//! member keeps it as `member.set-aside.N`. If these directories leave no room for the cluster's data, `/readyz` and
+//! `doctor` say so.
+//!
+//! A leader that has authentication on, and does not verify peer certificates, admits only a member that an operator
+//! has added.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! The extra buckets of a backup, which hold the replicated state that does not fit etcd's buckets.
-//! The server writes them and `instarctl` reads them. `docs/on-disk-format.md` describes the format.
+//! The server writes them and `instarctl` reads them.
 //!
 //! Invariants:
 //! - The buckets contain no nested buckets, so etcd can restore, defragment and save the file without knowing
@@ -7,6 +7,18 @@
 //! - etcd never updates or removes these buckets. Their manifest therefore records the revision that they
 //!   belong to, which shows whether etcd has written keys since.
 //! - They never contain the token-signing key.
+//!
+//! The buckets are flat, and numbers are big-endian. Each item gives a bucket and a key, and then the value.
+//!
+//! - `instar`, under `manifest`: JSON with `format` (1), `revision`, `index`, `time_ms`, the ID of the `history` if
+//!   there is one, and `tables`, each with `id`, `name`, `rows` and `bytes`. `environment`, `machine`, `is_built_in`,
+//!   `saved_ms` and `modules` are a summary for the listing.
+//! - `instar`, under `firstMachine`: the cluster's initial state machine; present only if no other was ever activated.
+//! - `instar.table.ID`, under the row number, from 0 (8 bytes): length of the row's key (4 bytes), key, value.
+//!
+//! Every durable table has a bucket, except `key`, `lease` and `alarm`, which use etcd's. The bucket of `meta` has only
+//! `compactionHash`, the tenants' rows, and the rows that a custom state machine adds. The host's table is saved
+//! without the token key and the CPU architecture.
 
 use serde::{Deserialize, Serialize};
 

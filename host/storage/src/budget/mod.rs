@@ -17,6 +17,11 @@
 //! - A file system that reports no size has unlimited room.
 //! - Reading the room makes no system call. Between two measurements, the room is estimated by subtracting
 //!   what has been written since the last one (`charged_bytes`).
+//!
+//! The log allocates its first 12 MiB with its first write after a start, if there is room, and never releases them.
+//! Without room, the log stays within that part, and the leader holds back each request over 1 KiB until it fits there.
+//! On a follower, a backlog waits for that too, for up to 3 s. Smaller requests, and one over 4 MiB, can make the log
+//! use the reserve.
 
 mod file_system;
 mod files;

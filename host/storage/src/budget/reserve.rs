@@ -3,6 +3,11 @@
 //! The files have no content, and are numbered from 0. Space is released by deleting a whole file, because
 //! Btrfs frees nothing when a file only shrinks. All files have the same small size, so that a release never
 //! takes space that is kept for other work.
+//!
+//! The files occupy 12 MiB, and also the size of the key index once the volume is 90 % full. Each has 512 KiB. Only the
+//! log may use the last file, because a member cannot restart without writing its vote.
+//!
+//! Release 0.6.0 has the single file `reserve` instead, which a start splits into such files.
 
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};

@@ -3,6 +3,21 @@
 //! Every decision about disk space follows from `Space::usable`. Each kind of work must leave a different
 //! amount of the reserve untouched. Writes that add data must leave all of it. Work that frees space may use
 //! nearly all of it, so that a full member can recover.
+//!
+//! - The reserve is 16 MiB plus the size of the key index. On a volume under 64 MiB, its fixed part is a quarter of the
+//!   volume's size at the member's start, and all thresholds shrink in proportion.
+//! - The room is the space that the member may allocate, plus the unused parts of its own files, minus the reserve.
+//!   With `--wal-dir`, the member reports the room of the fuller volume.
+//! - The leader does not count the room of a member that is waiting for a snapshot. From the room of a lagging
+//!   follower, it subtracts the space that the follower needs in order to catch up.
+//! - If the quorum needs a follower that has stopped following, that follower accepts the entries after 3 s, because no
+//!   delete can commit before them. It must still leave 1 MiB of its reserve.
+//! - With under 64 MiB of room, a put with `ignore_value` counts as `--max-request-bytes`, because its size is not
+//!   known in advance.
+//! - A module's writes are counted only after the call, so a module that writes megabytes per call can use up the
+//!   reserve.
+//! - If a follower receives a snapshot at less than 32 MiB per second, the sender writes the snapshot to a temporary
+//!   file. That file never takes the sender's reserve.
 
 use crate::limits;
 

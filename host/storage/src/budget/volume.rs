@@ -4,6 +4,20 @@
 //! Spare space (unused parts of the data files, and the reserve's files) goes back to the file system only
 //! after a write has failed for lack of space. Until then the member keeps it, so that other programs cannot
 //! take it.
+//!
+//! - While other programs are filling the volume, the member keeps the space that it frees, so that they cannot take
+//!   it. `instarctl defrag` returns that space to the file system. The state's free pages then do not let the log keep
+//!   more entries.
+//! - The member assumes such a program if others use a tenth of the volume and under 64 MiB are free, or if under 1 MiB
+//!   is free. In the second case, it frees 4 MiB before an automatic defragmentation, at most every 5 minutes, and
+//!   defragments only if that space is still free 15 s later. On Btrfs it cannot free that space, so the state file
+//!   keeps its size until you free some.
+//! - redb can write to a hole in its file although other pages are free. The member then punches a hole in a free page,
+//!   about as large as the write, and retries. That space is free for a moment, so another program can get it.
+//! - Btrfs frees an extent only once no part of it is in use, so a hole in a file usually loses its space for good.
+//!   There, the log keeps all of its free segments. It counts neither the state's free pages nor the last 64 MiB of the
+//!   room as its own, so it keeps few entries on a small volume. A write without space takes the reserve's files first,
+//!   and punches holes only when one file is left.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;

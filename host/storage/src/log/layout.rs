@@ -2,6 +2,54 @@
 //!
 //! Everything is sector-aligned, so a new write never touches a sector that holds acknowledged
 //! data. Checksums are seeded with the file's salt, so client data is never mistaken for a header.
+//!
+//! Numbers are unsigned and little-endian, and checksums are XXH3-64.
+//!
+//! The log is a header of 4,096 bytes, followed by segments. A segment contains frames, and a frame contains records. A
+//! sector is 512 bytes. The file can go on after its last segment, and a reader ignores that part.
+//!
+//! # Header
+//!
+//! - Offset 0, 8 bytes: `INSTARLG`.
+//! - Offset 8, 4 bytes: the version, 1.
+//! - Offset 12, 4 bytes: the segment unit in sectors, which is 8192, or fewer on a volume under 64 MiB. Every segment's
+//!   length is a multiple of it.
+//! - Offset 16, 8 bytes: the salt, a random value chosen when the file was created. It seeds every other checksum in
+//!   the file.
+//! - Offset 24, 8 bytes: checksum of bytes 0 to 23.
+//!
+//! # Segments
+//!
+//! A segment begins with a header of one sector, and its length never changes.
+//!
+//! | Offset | Bytes | Content |
+//! |---|---|---|
+//! | 0 | 8 | `segment` followed by a space |
+//! | 8 | 8 | The segment's offset in the file |
+//! | 16 | 8 | The segment's length in bytes, including this header |
+//! | 24 | 8 | Checksum of bytes 0 to 23, seeded with the bitwise complement of the salt |
+//!
+//! # Frames
+//!
+//! Each frame is written with one write and one fsync. It begins on a sector boundary, and is padded with zeros to the
+//! next.
+//!
+//! | Offset | Bytes | Content |
+//! |---|---|---|
+//! | 0 | 8 | Length of the records |
+//! | 8 | 8 | Sequence number: 1 for the file's first frame, increasing by one |
+//! | 16 | 8 | Checksum of the records |
+//! | 24 | 8 | Checksum of bytes 0 to 23 |
+//! | 32 | | The records |
+//! | After the records | 8 | The Hamming code (`hamming`). Bit B of byte N has position 8 × N + B. |
+//!
+//! The Hamming code must fit in the padding. Otherwise the writer extends the records into the next sector with a
+//! Truncate record for index 2^63 − 1, which has no effect. Release 0.1.0 leaves zeros in place of the code, and
+//! ignores it. A frame without the code is corrected only if it has at most 32 KiB, or 4 KiB if it is the last one.
+//!
+//! After the fsync, the writer puts a *seal* where the next frame will begin, and does not sync it. A seal is a frame
+//! header with length 0 and the next sequence number. Its records checksum is the bitwise complement of the checksum of
+//! no bytes. Release 0.1.0 reads it as a torn frame.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -1,4 +1,14 @@
 //! The payload of a frame: one batch, as a sequence of records.
+//!
+//! Sizes in parentheses are in bytes. A record is its kind (1), the length of its payload (4), and the payload.
+//!
+//! - Start, kind 1: the index of the next entry (8 bytes). This is the first record of each segment, and is followed by
+//!   the current purge, vote and committed records.
+//! - Truncate, kind 2: an index (8 bytes). Entries from this index on are dropped.
+//! - Entry, kind 3: its index (8 bytes), then `instar.log.Entry`.
+//! - Purge, kind 4: an index (8 bytes), then its `instar.log.LogId`. Entries up to and including it are dropped.
+//! - Vote, kind 5: `instar.log.Vote`.
+//! - Committed, kind 6: the `instar.log.LogId` of the last committed entry.
 
 use bytes::{Buf, BufMut};
 

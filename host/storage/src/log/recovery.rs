@@ -4,6 +4,15 @@
 //! warning. Any other defect is damage: an invalid frame that a newer frame or a seal follows, an
 //! invalid one-sector frame (which cannot tear), or a missing entry that was not purged. A single
 //! flipped bit is corrected (`correction`); other damage is an error.
+//!
+//! The log consists of the newest segments whose sequence numbers are contiguous, because a reused segment keeps its
+//! old frames until they are overwritten. A malformed record, an index or sequence number of 2^63 or more, and a
+//! truncated segment are damage too.
+//!
+//! A frame that has a seal is never dropped, but a power loss can lose the last seal. If that frame is damaged too, the
+//! damage is recognised only if it is one flipped bit, or if the frame fits in one sector and its header is intact.
+//! Otherwise an acknowledged frame is dropped, and a cluster of one member loses the entries in it. The scrub does not
+//! cover the log.
 
 use std::collections::VecDeque;
 

@@ -126,7 +126,7 @@ fn damaged_identity_is_rejected() {
     drop(open(directory.path()).unwrap());
     let path = directory.path().join("member/identity");
     let whole = fs::read(&path).unwrap();
-    // docs/on-disk-format.md
+    // The layout in the header of data_dir.rs.
     assert!(whole.len() == 52 && whole.starts_with(b"INSTARID\x01\0\0\0\xc1\0\0\0\0\0\0\0\xa1"));
     for length in 0..whole.len() {
         fs::write(&path, &whole[..length]).unwrap();

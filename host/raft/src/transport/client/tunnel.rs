@@ -11,6 +11,18 @@
 //! - If the leader's peer port requires client certificates, the follower's server certificate takes their
 //!   place: it must have a trusted issuer and an allowed name. No tunnel is opened if a certificate
 //!   revocation list (CRL) is configured.
+//!
+//! A tunnel has no TLS handshake of its own, so the outer connection decides who is authenticated:
+//!
+//! - Without peer TLS, and with `--peer-auto-tls`, neither side checks a certificate.
+//! - With certificates, the leader checks the follower's *server* certificate: its CA, the URL's host (except with
+//!   `--peer-cert-allowed-uri`), and any `--peer-cert-allowed-*` list. Without a CA file, the leader trusts the
+//!   system's CAs.
+//! - With `--peer-trusted-ca-file` or `--peer-client-cert-auth`, the follower also checks the leader's client
+//!   certificate, as on any peer connection. The leader then opens a tunnel only to an `https://` or `unixs://` URL.
+//!
+//! With or without TLS, a member accepts a tunnel from any caller that names this cluster and one of its current
+//! members. Requests in the tunnel get the same checks of cluster and member IDs as on a direct connection.
 
 use std::sync::Arc;
 

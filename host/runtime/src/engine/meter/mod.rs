@@ -1,4 +1,4 @@
-//! Rewrites a guest to count its own fuel, by the rules in `docs/execution.md`. Wasmtime's own fuel
+//! Rewrites a guest to count its own fuel, by the rules in `docs/contributing/execution.md`. Wasmtime's own fuel
 //! counting is not used, so upgrading wasmtime cannot change a result.
 //!
 //! This is the last rewrite: the instructions that the earlier ones add cost fuel like the guest's
@@ -9,6 +9,20 @@
 //!
 //! Invariant: the guest's own code cannot reach the counter. The guest is validated before anything
 //! is added, so it cannot refer to the index of an added item.
+//!
+//! Fuel is checked only at these points. A call fails if it has no fuel left at a check. A call that overdraws its
+//! budget after its last check still succeeds.
+//!
+//! - On entering a function, and at the start of each round of a `loop`.
+//! - Before a bulk instruction or `memory.grow`, with its price deducted. There is no check if the length is a constant
+//!   that costs at most 128 units (`constants.rs`).
+//! - In a call to the host, which fails if its price exceeds the remaining fuel.
+//!
+//! A call that traps is charged only for the fuel that it had used at its last call, return or `unreachable`. A load or
+//! store whose constant offset exceeds the memory's maximum is such a point too.
+//!
+//! Instantiating a component has a separate budget of the same size, which pays for start functions and for initial
+//! values that must be computed (`start.rs`).
 
 mod component;
 mod constants;

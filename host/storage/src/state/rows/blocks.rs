@@ -20,6 +20,15 @@
 //!   cannot contain it on purpose. A later value that looks like a pointer is stored in a block, however
 //!   short it is.
 //! - Block numbers are never reused, and only the open block is ever rewritten.
+//!
+//! A pointer is the marker (8 bytes), the number of the first block (8), the offset in it (2), and the value's length
+//! (4). In format 3, the pointer of a compressed value has the compressed length, followed by the plain length (4). In
+//! format 4, every new pointer has the second length, which is 0 for an uncompressed value, and then the CRC-32C of the
+//! plain value (4).
+//!
+//! A block has 16 bytes less than 8, 16, 32 or 64 KiB. A value continues in blocks with consecutive numbers. Each block
+//! has the largest size that the rest of the value fills. A remainder goes into a block of the smallest size, which the
+//! next value shares. The open block is padded with zeros.
 
 use std::collections::BTreeMap;
 

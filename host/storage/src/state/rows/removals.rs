@@ -13,6 +13,8 @@
 //!   remove the new row.
 //! - The records are local: they are in no snapshot or backup, and a defragmentation drops them together
 //!   with their rows.
+//!
+//! A record is its plain length (4 bytes) and an LZ4 block of ascending keys, each after its length (4 bytes).
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -12,6 +12,11 @@
 //! - Nothing is saved until the derived tables are complete (`Saver::start`), or in format 1.
 //! - The records are local: they are in no snapshot, backup or quota, and a defragmentation drops
 //!   them.
+//!
+//! A record is its kind (1 byte: 1 for a slice of a copy, 2 for changes), the length of its rows (4 bytes), and the
+//! rows as an LZ4 block. Rows are encoded as in a snapshot, and a value length of `ff ff ff ff` is a deletion. The
+//! header has the copy's first record, the record after its last, and the checksum of the applied state that the
+//! changes reach (8 bytes each). If that checksum is not the file's, the state machine rebuilds the tables.
 
 use std::ops::{ControlFlow, Range};
 

@@ -3,10 +3,16 @@
 //!
 //! The header's commit slot holds the checksums of two root pages, and every page holds those of
 //! its children. redb writes them at each commit, but compares them only while it repairs a file.
-//! `docs/on-disk-format.md` has the layout.
 //!
 //! Nothing here trusts its input: every offset is checked, and a page is parsed for children only
 //! after its checksum matched.
+//!
+//! The layout:
+//!
+//! - The header has two commit slots of 128 bytes at offset 64. Each holds the page numbers and XXH3-128 checksums of
+//!   two root pages, and its own checksum.
+//! - A branch page holds the checksum and page number of each child, and a table definition those of its root.
+//! - A page's checksum covers it up to the end of its last key or value.
 
 use std::ops::Range;
 
