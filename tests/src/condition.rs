@@ -3,6 +3,21 @@
 //! A case has its own thread, and its condition belongs to that thread. Every member and command
 //! that the case creates there runs under it. None needs a hook in the server, and only a small volume
 //! needs root.
+//!
+//! What the members see under each condition:
+//!
+//! - `1-cpu`, `96-cpus`, `384-cpus`: That many CPUs. etcd still sees the real number.
+//! - `slow-names`: Peers have names, and a lookup takes over two election timeouts.
+//! - `stale-names`: For 3 s after a restart, a member's name leads to another member.
+//! - `late-names`: No peer's name resolves in a process's first 2 s.
+//! - `distant`: Peer TLS, and round trips of 100 ms.
+//! - `limited`: 256 open files, 32 GiB of address space, and a memory limit of 256 MiB that is not enforced.
+//! - `foreign-bytes`: Variables that are not UTF-8. `instarctl` gets them too.
+//! - `small-volume`: A data directory of 64 MiB. Mounting it needs root.
+//! - `ext4`, `ext4-user`, `xfs`, `btrfs`: That file system on a loop device, with 96 MiB free. Members run as root,
+//!   except under `ext4-user`. It needs root and `mkfs`.
+//!
+//! Conditions need a preloaded library. A run in which no member has loaded it is reported as skipped.
 
 use std::cell::RefCell;
 use std::ffi::OsString;

@@ -1,4 +1,19 @@
 //! The tasks that inject faults. Each injects one after another, so the faults of several overlap.
+//!
+//! The seed selects one to five members, their settings, and a subset of the faults and of the work. Up to three faults
+//! overlap, for 10 to 30 simulated seconds. They favour the leader, and a member that has just begun an election, a
+//! snapshot, a switch of state machines or a shutdown. A long run's faults end after 100 process starts, because a
+//! killed member keeps its memory mappings.
+//!
+//! - Processes: Crashes, SIGTERM, and waits of up to 2 s for a CPU.
+//! - Power loss: Of one or all members, also during an fsync. Unsynced sectors are lost, kept or reordered.
+//! - Disks: Slow, hung, small and full disks, failing fsync, bit flips in the log and in one member's state.
+//! - Network: Partitions, also one-way; resets, delay, throttling.
+//! - Names: Slow lookups; members that restart with each other's address while their names are stale; a name that leads
+//!   nowhere.
+//! - The archive's bucket: Unreachable, full, slow, or losing responses.
+//! - Clocks: Monotonic clocks that gain up to a tenth, wall clocks that jump by up to a day.
+//! - Limits: Queues, batches, pages, windows and log segments as small as one item (`tunable!`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

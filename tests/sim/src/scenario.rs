@@ -1,5 +1,16 @@
 //! One run, as the clients' host drives it: the cluster starts, works under faults, recovers, and
 //! is checked. A backlog of leases, or an operator's disaster, may follow with faults of its own.
+//!
+//! The work covers keys, watches, leases, compaction, permissions, membership, state machine upgrades, modules,
+//! backups, the archive and defragmentation, also from heavy clients. Each file in tests/sim/src/work states its own
+//! checks. Every run checks the following:
+//!
+//! - The recorded reads, writes and transactions are linearizable.
+//! - No member panics, stalls, diverges, exits without cause, or reports damage that was not injected.
+//! - No member's heap exceeds 64 MiB, with `--cache-bytes` at 8 MiB.
+//! - Within 30 s after the last fault, every member serves writes, reads, watches and leases.
+//! - All members then have the same keys and hashes, no alarm, the newest execution environment, and a log within its
+//!   configured length.
 
 use std::time::Duration;
 

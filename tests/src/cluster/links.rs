@@ -7,6 +7,10 @@
 //! A cut is silent, like a real partition. Connections stay open. Data in flight arrives once the
 //! link heals, even if the sender timed out long ago, because TCP keeps retransmitting. New
 //! connections hang while either direction is cut.
+//!
+//! A relay in front of a dead member accepts a connection and then closes it. A relay looks up each new connection in
+//! `/proc/net/tcp`. On a busy host with thousands of sockets, that takes longer than the 1 s for which a member waits,
+//! and clusters cannot connect.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

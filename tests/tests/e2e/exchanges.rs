@@ -1,5 +1,10 @@
 //! Wherever etcd serves an HTTP/2, gRPC or HTTP/1 request, Instar does. The program in
 //! `tests/etcd/exchanges` generates the requests, and compares the outcomes.
+//!
+//! That program has about 300 variations of headers, HPACK, frames, settings, pings, ALPN, request lines and bodies,
+//! with and without TLS. It tries each alone, and then in random combinations, and prints the smallest combination that
+//! only etcd serves. To keep such a difference, mark its variation as `known`, and give the reason in
+//! docs/differences.md.
 
 use std::time::Duration;
 

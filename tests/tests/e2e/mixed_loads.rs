@@ -1,5 +1,8 @@
 //! Runs one random plan of loads and faults on etcd and on Instar, both with their default flags.
 //! Whatever succeeds on etcd must succeed on Instar.
+//!
+//! A plan mixes writes, lists and slow readers with slow links, frozen members and snapshots. A client that etcd serves
+//! in full, with no request above 3.5 s, must get no error from Instar.
 
 mod plan;
 

@@ -3,6 +3,10 @@
 //!
 //! Each derives `:authority` from its endpoints in its own way, so each connects by every `Route`.
 //! With `INSTAR_TEST_SUBJECT=etcd`, the cases show that etcd serves all of them.
+//!
+//! Each client puts, gets and watches a key, and grants, renews and revokes a lease. It does so with one endpoint and
+//! with three, with and without TLS, and through a Unix socket without TLS. The versions are pinned in
+//! `tests/etcd-3.4`, `etcd-3.5.0`, `etcd-3.5`, `etcd-3.6` and `grpc-python`.
 
 use std::path::PathBuf;
 use std::process::Command;

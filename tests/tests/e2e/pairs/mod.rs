@@ -3,6 +3,14 @@
 //! A feature is a condition of a one-member cluster (`world`). A case has the feature that it is about, and
 //! runs with one more. `scenarios` has the cases. To add a feature or a case, extend [`Feature::ALL`] or
 //! [`SCENARIOS`]: every pair then runs.
+//!
+//! The features are authentication, a tenant, a module that reacts and uses leases, a state machine that is not the
+//! built-in one, the archive, and a restore. After each pair, the application must still hold its lease, and the
+//! module's index must match the keys. The table `REFUSED` lists the pairs that cannot work, with the error that each
+//! must give.
+//!
+//! CI runs the module's cases with authentication and with tenants, and two pairs that the seed selects.
+//! `pairs::all_work`, in the step `e2e-slow`, runs every pair.
 
 mod modules;
 mod scenarios;

@@ -1,5 +1,13 @@
 //! Members and connections that are half alive. Each case runs on hosts in network namespaces, whose
 //! switch drops or delays single packets. Members use the default timing flags.
+//!
+//! - `each_lost_connection_is_replaced`: Loses each connection between three members in turn, in each direction, and
+//!   compares the longest pause with etcd's.
+//! - `commands_beside_each_state`: Puts a member into each serving state, and runs the commands of `instarctl` and the
+//!   membership changes. Until you add it to the case, a new state does not compile, and a new command fails the case.
+//!   No fault holds a member in `catching_up`, so only the unit test of the decision covers that state.
+//!
+//! The simulator loses single connections and large writes too, and checks that a healthy majority commits within 20 s.
 
 mod clients;
 mod commands;
