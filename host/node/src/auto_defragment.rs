@@ -5,6 +5,9 @@
 //! runs only if it frees at least half as much as it copies, which bounds the extra writes. If other programs are
 //! about to fill the disk, the file keeps its space for the member's own writes. On a full disk, the member first
 //! frees a little space, to see whether another program takes it.
+//!
+//! A defragmentation also waits if new writes are expected to fill the freed space within 10 minutes. If the disk has
+//! no space for the copy, the member warns, and retries after 5 minutes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

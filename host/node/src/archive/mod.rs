@@ -10,6 +10,10 @@
 //! - A member adds to a chain only after it has found the chain's last entry in its own log.
 //! - A point counts as restorable only after a listing has shown a base and the log after it (`check`).
 //! - The key that signs tokens is never uploaded.
+//!
+//! The other members step in once the leader's uploads are three upload intervals behind, and can overstate the
+//! archive's lag by up to two intervals. Every 12 intervals, the leader lists the archive, and uploads a new base if an
+//! object is missing.
 
 mod bases;
 mod check;

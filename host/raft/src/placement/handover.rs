@@ -11,6 +11,9 @@
 //!
 //! Before a transfer to a voter of higher priority, that voter tests its links with large messages. If it loses them,
 //! the leader logs `not transferring leadership`, and tries again later.
+//!
+//! The required time starts at 5 election timeouts, and grows to at most 320. The count of losses resets after 1,800
+//! election timeouts without one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,6 +3,10 @@
 //! Raft decides that a member needs a snapshot. The leader may then delegate the transfer: it asks that
 //! member to fetch the snapshot from the best source (`transport::client`). Any member's state will do if it
 //! is at least as new as the leader's snapshot, because a state holds only committed entries.
+//!
+//! A member prefers a source in its own zone. It also prefers a follower to the busy leader, unless the quorum has no
+//! voter to spare until the transfer ends, as in a cluster of three voters. A voter takes a snapshot from a replica
+//! only as the last resort, to repair damage on its disk.
 
 use std::sync::Arc;
 

@@ -15,6 +15,9 @@
 //!
 //! In `instar.cwasm` and the user's cache, the checksum's seed covers the component and the compiler's settings.
 //! `instar.cwasm` holds both kinds of code, each after its length (8 bytes).
+//!
+//! A sticky directory such as `/tmp` is allowed further up the path. A member that needs bounds checks ignores a
+//! precompiled file without them.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};

@@ -50,6 +50,21 @@
 //!
 //! A leader that has authentication on, and does not verify peer certificates, admits only a member that an operator
 //! has added.
+//!
+//! A member that an operator has added keeps the ID and the role that it was given. It joins even with a wrong
+//! `--initial-cluster-token`, but then cannot replace itself later.
+//!
+//! # With `--force-new-cluster`
+//!
+//! The member first tries to reach its peers:
+//!
+//! - If enough peers respond to form a quorum with it, it ignores the flag, warns, and serves as before. If it cannot
+//!   reach its own peer URL, it exits.
+//! - If the cluster has a leader, and has continued without this member, it exits.
+//! - If another member is also starting with the flag, it waits.
+//! - Its data is a copy if its peer URL differs from the one in the data, or if the original member responds at that
+//!   URL. It then creates a new cluster, and does not disturb the original.
+//! - Otherwise it creates a new cluster, once every peer has responded, refused the connection or timed out.
 
 use std::time::Duration;
 

@@ -18,6 +18,13 @@
 //!   reserve.
 //! - If a follower receives a snapshot at less than 32 MiB per second, the sender writes the snapshot to a temporary
 //!   file. That file never takes the sender's reserve.
+//!
+//! A follower that has stopped following recovers without more space only if the cluster's remaining data is so small
+//! that a snapshot fits in its reserve.
+//!
+//! Without room, lease grants and uploads fail like puts after 3 s, and a schema migration pauses. Module calls of up
+//! to 4 KiB that add no data still work. Requests over 1 KiB may have to wait for space in the log, and those over
+//! 8 MiB time out.
 
 use crate::limits;
 

@@ -18,6 +18,9 @@
 //!   There, the log keeps all of its free segments. It counts neither the state's free pages nor the last 64 MiB of the
 //!   room as its own, so it keeps few entries on a small volume. A write without space takes the reserve's files first,
 //!   and punches holes only when one file is left.
+//!
+//! On Btrfs, and while other programs are filling the volume, a member can therefore shorten its log although it has
+//! more than a margin of room. A follower that restarts then needs a snapshot sooner.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
