@@ -2,6 +2,9 @@
 //!
 //! Each member compares the database with its own quota, defragments its own file, and clears its own alarm. The
 //! leader also clears the alarm of a member that does not respond or no longer exists.
+//!
+//! Each member also defragments then, if its `dbSize` exceeds 90 % of the quota, or exceeds `dbSizeInUse` by 40 % of
+//! the quota.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,61 @@
 //!
 //! Every setting that differs from openraft's default, or that safety depends on, is here with its
 //! reason.
+//!
+//! # What Instar relies on in openraft
+//!
+//! Instar pins openraft's version, whose types never reach the disk or the network. After a change of version, run
+//! `cargo xtask test unit unit-servers e2e-main e2e e2e-alone sim sim-long compat`. openraft must:
+//!
+//! - Acknowledge a snapshot that the follower has already committed only once its entries are on disk. Otherwise, after
+//!   a power loss, the follower lacks an entry that it has acknowledged, and exits
+//!   (`snapshot_is_not_acknowledged_before_the_log_is_synced`).
+//! - Apply nothing while a later snapshot waits in its command queue. Otherwise Raft panics
+//!   (`apply_does_not_overtake_a_second_snapshot`).
+//! - Keep its record of the log's end when a snapshot ends within the log. Otherwise the follower applies nothing more
+//!   until it gets another entry (`entries_after_a_snapshot_within_the_log_are_applied`).
+//! - Date a response by the earliest request that ends at the same entry. Otherwise a leader that was paused confirms a
+//!   read with a response from before the pause (`linearizability::under_leader_pauses`).
+//! - Never resume a restarted leader's term. Otherwise the leader reuses the log ID of an entry that it had not synced,
+//!   and loses an acknowledged write (`restarted_leader_does_not_reuse_log_ids`).
+//! - Change one voter in one entry, and only after it has committed an entry of its term. Otherwise two leaders'
+//!   changes can have disjoint quorums (the simulator).
+//! - Purge nothing that a replication stream may still read. Otherwise the stream sends empty requests without end (the
+//!   simulator).
+//! - End a leader's lease on a transfer to an unknown ID, and step down when the leader grants a higher vote. Otherwise
+//!   elections take openraft's long timeouts: see `election/driver.rs` (the simulator).
+//!
+//! At a start, openraft purges a log that ends before the state only if its last term is not higher. After a crash
+//! during an install, the member could then exit at its next append, at every start. `log/recovery.rs` purges that log
+//! first (`log_that_a_snapshot_of_an_earlier_term_has_superseded_is_purged`).
+//!
+//! # Linearizability outside openraft
+//!
+//! Two mechanisms of Instar's own take part in confirming a leader, so a mistake in either lets a deposed leader serve
+//! a stale read. Check both after a change of version. `linearizability::under_leader_pauses` and the simulator test
+//! them.
+//!
+//! - The read shortcut (`read/leadership_check.rs`). A follower's request for a read index carries its highest vote. If
+//!   that follower and the leader are a quorum, the leader sends no heartbeat. That is safe because the follower read
+//!   its vote after the read began, and the leader checks its own after that. So neither had voted for a later leader,
+//!   and every quorum includes one of them. Under `ReadPolicy::LeaseRead`, openraft must return an index that covers
+//!   all committed entries, with the leader's own term. Instar takes only the index, and relies on no lease.
+//! - The responses to heartbeats (`peer_service/heartbeats.rs`). A follower answers a heartbeat itself, without waiting
+//!   for openraft or its disk, and passes it to openraft afterwards. That is safe because the follower first compares
+//!   the leader's vote with its own highest (`Elections::heard_leader`), and acknowledges only an entry that it has
+//!   acknowledged before. openraft must hand every vote to the log store before it grants or uses it, and put only an
+//!   acknowledged position into a heartbeat.
+//!
+//! # What Instar does not use
+//!
+//! - Election and heartbeat timers: `election/` runs them. A leader whose transfer fails steps down after two election
+//!   timeouts.
+//! - Lease reads and relaxed reads: a quorum confirms every linearizable read.
+//! - Joint consensus: a change adds or removes one voter. A joint configuration that an earlier release has begun is
+//!   left for its second half (`reconfigure/changer.rs`).
+//! - `allow_log_reversion`: a follower that has lost its log exits.
+//! - The purge policy: `retention.rs` requests all purges, and `log/store.rs` refuses one beyond the state on disk.
+//! - Conflict hints: the peer protocol has none, so a leader finds the matching entry by binary search.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

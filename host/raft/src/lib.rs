@@ -13,7 +13,7 @@
 //! state machine is reached only through [`Apply`] and [`PeerHandler`].
 //!
 //! Only this crate uses openraft. The safety settings in [`config`] must not be changed.
-//! docs/contributing/openraft.md lists what Instar relies on in the pinned version.
+//! The header of `config.rs` lists what Instar relies on in the pinned version.
 
 pub mod awaited;
 pub(crate) mod background;

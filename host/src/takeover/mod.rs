@@ -23,6 +23,9 @@
 //! Invariants:
 //! - A waiting member changes no file, and a refusal before the fence leaves nothing behind.
 //! - The record is on disk before a peer learns its content, and never refers to a partly written state.
+//!
+//! A member also refuses if most of the voters in the member list of the remaining etcd members do not run Instar. Only
+//! a copy of a data directory that is started with `--force-new-cluster` skips the check that etcd has lost its quorum.
 
 mod agreement;
 mod error;

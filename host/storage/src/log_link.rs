@@ -13,6 +13,8 @@
 //!   path. The owner is recorded after that, so a log without an owner at the new path is a partial copy left
 //!   by a crash.
 //! - Only "not found" means that a file is absent. Any other I/O error is returned to the caller.
+//!
+//! If a complete copy is put at the original's path, the original's log is kept as `INCARNATION.replaced`.
 
 use std::fs;
 use std::io::{self, Write};

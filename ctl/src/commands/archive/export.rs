@@ -1,4 +1,7 @@
 //! `archive export`: writes a backup of the state at one point in an archive, and prints how to restore it.
+//!
+//! The `--bump-revision` that the command suggests reaches the highest revision and log index in the archive, plus
+//! 10,000,000, plus 100,000 per second since the last upload.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;

@@ -25,6 +25,22 @@
 //!
 //! Compactions, users and roles create no revision, and are polled (`supervisor`, `users`). Modules and tenants'
 //! limits are not copied (`left_behind`). Either cluster may run etcd.
+//!
+//! The proof of an unchanged copy is HashKV at the new cluster's revision. If the clusters are compacted to different
+//! revisions, the command compares all keys and values, which takes longer. It also does so for etcd 3.4 and early
+//! releases of 3.5 while they are at the revision of their last compaction, for which they have no HashKV. Its output
+//! still says HashKV.
+//!
+//! Rare cases with leases:
+//!
+//! - After a restart, `migrate` revokes no lease until the old cluster gets a write, in case the operator has swapped
+//!   the two clusters' endpoints. Until then, a lease without keys that is revoked on the old cluster just expires on
+//!   the new one.
+//! - If a client revokes a lease and grants the same ID again within a second, or while `migrate` is down, the copy can
+//!   keep the earlier TTL.
+//! - If `migrate` is killed while it copies, and restarts while the old cluster is down, it cannot tell whether it or a
+//!   client wrote the new cluster's last revision. It assumes that no client did, and renews leases until the next
+//!   write.
 
 mod comparison;
 mod expiries;

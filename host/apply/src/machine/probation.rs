@@ -9,6 +9,15 @@
 //!   more only for entries that are expensive for the previous machine too.
 //! - Writing an invalid row (one that a restore would refuse) is a fault, because a rollback would
 //!   not remove the row.
+//!
+//! An entry may use 2 billion units of fuel, or 8 times what the previous state machine needs if that is more.
+//! Advancing the revision without writing a row for it is a fault too.
+//!
+//! After a rollback, the leader compares the key index with the stored rows. If the index is wrong, all members rebuild
+//! it. If the rolled-back state machine added tables, a later state machine can reuse their numbers and names.
+//!
+//! Probation cannot catch a trap that a fresh instance does not repeat. After `finalise`, members retry such an entry
+//! in a fresh instance, so the trap only costs time.
 
 use std::slice;
 

@@ -10,6 +10,18 @@
 //!     > active, former_mounts, permissions > conventions, missed, request_ids > timers
 //!     > reader, commands, removal > kv_access, settings > mounts, read_set, target, versions, wait
 //! ```
+//!
+//! Modules of interface version 1:
+//!
+//! - They are components, and have the limits of one.
+//! - All version 1 modules share 40 million units of fuel per entry, and a range read also pays for the keys beyond its
+//!   limit.
+//! - Running out of that fuel is not a module's failure if earlier modules had used more than half. The request is
+//!   still rejected, or under the policy `ignore` proceeds without that module. At the expiry of a lease, the remaining
+//!   modules miss the expiry too.
+//! - While a version 1 module has `react`, leases that expire together reach every module in one call, and pages have
+//!   100 keys.
+//! - While a version 1 module is enabled, each entry that involves any module is applied alone instead of in a batch.
 
 pub(crate) mod activation;
 pub(crate) mod active;

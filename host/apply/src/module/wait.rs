@@ -2,6 +2,9 @@
 //!
 //! To the log it is an ordinary rejection, which has no effect. The API recognises it, and repeats
 //! the call when it may succeed. `wit/README.md` has the format.
+//!
+//! Waiting costs one log entry. The same user's identical calls to that member then need no entry to start waiting,
+//! unless a module, user or role has changed.
 
 use std::time::Duration;
 

@@ -6,6 +6,23 @@
 //! - A dry run is complete only if every part has covered the whole state.
 //! - If the last finalised machine has the same failure, the state is at fault. The dry run is then
 //!   incomplete, but the new machine is not refused, because it may be the fix.
+//!
+//! A dry run passes if:
+//!
+//! - The new state machine applies the last 1,000 log entries (at most 1 MiB) without a failure that would cause a
+//!   rollback. The data already includes those entries, so most comparisons would fail, and no put would create a key.
+//!   Each transaction therefore also runs without its comparisons, and up to 50 requests run again after their key is
+//!   deleted.
+//! - That replay, or the migration to a newer schema, gives the same results on every member. Members compare their
+//!   results for the state at the upload. A member that has since restarted, installed a snapshot or purged the
+//!   replayed entries is left out, and `prepare` then says `dry run matched on 2 of 3`.
+//! - Those entries give the same results in one Wasm instance as in a fresh instance for each entry.
+//! - The state machine correctly rebuilds its derived tables, and its own `check` passes on all rows.
+//! - All steps of a migration succeed, both alone and with requests, and the rebuild and the check pass on the result.
+//!
+//! While the cluster's real migration is in progress or stopped, a request that fails in the trial migration only makes
+//! the dry run incomplete, so that it does not block a fix. After a schema migration, members must repeat their dry
+//! runs before any activation.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Orders of events that some versions of openraft get wrong (docs/contributing/openraft.md).
+//! Orders of events that some versions of openraft get wrong (see `host/raft/src/config.rs`).
 //!
 //! The test plays the leader of a member whose peers are down, and so decides the order of events.
 

@@ -9,6 +9,27 @@
 //!
 //! The input is one JSON object of options. The output is one line of JSON per check, and lines of
 //! progress between them.
+//!
+//! On the pseudo-random log, each check passes if:
+//!
+//! - `workload`: nothing traps, and the events match the written rows.
+//! - `batching`, `query-memory`: results do not depend on the batch size or on the age of the instance.
+//! - `rebuild`: `rebuild` recreates the derived tables exactly as `apply` left them.
+//! - `self-check`: `check` and `figures` succeed.
+//! - `rollback`: the tested state machine and the built-in one can each check, read and rebuild the other's rows.
+//! - `migration`: with a newer schema, `migrate` finishes and the result passes `check`, also with requests during and
+//!   after it.
+//!
+//! With `--from-backup` or `--from-archive`, each check passes if:
+//!
+//! - `data`: the backup can be restored, and the tested state machine can replace the one that is active in it.
+//! - `data-active`: the `check` of that active state machine passes on all rows.
+//! - `data-rebuild`, `data-check`: the tested state machine rebuilds the same derived rows, and its `check` passes.
+//! - `data-migration`: the whole migration succeeds, and writes only valid rows.
+//! - `migrated-rebuild`, `migrated-check`: the rebuild and the check pass on the migrated rows.
+//! - `migrated-requests`: the migration also passes with requests, some for keys of the backup.
+//! - `archive`: both state machines give the same results for the log entries of the `--since` period.
+//! - `archive-migration`: the migration passes on the archive's last state, with its last requests.
 
 mod data;
 mod invariants;

@@ -7,6 +7,15 @@
 //! Invariants:
 //! - Everything runs on one thread, and a process simulates only one world.
 //! - All randomness derives from the seed, and nothing reads the real clock.
+//!
+//! Threads are coroutines that the seed schedules. The simulator replaces libc's `clock_gettime` and `getrandom`. Its
+//! hooks need the Cargo feature `simulation`, which only builds of the whole workspace enable. The server's code must
+//! keep three rules:
+//!
+//! - It starts and blocks threads only through `instar-env`.
+//! - It holds no contended lock while it waits, or the run hangs.
+//! - A task calls `preemption_point` where its runtime could fall behind Raft's, because a simulated member has only
+//!   one.
 
 mod bucket;
 mod disk;

@@ -1,5 +1,7 @@
 //! Takes every standard module through what happens to a cluster, and checks the module's own promise
 //! after each event. `checks` has the promises.
+//!
+//! A new standard module needs a check here.
 
 mod checks;
 mod world;

@@ -13,6 +13,11 @@
 //! - A watcher's first result is linearizable, so a client that resumes on another member never gets
 //!   an older result than it had. The start revision is ignored.
 //! - Nothing is queued for a client that does not read. That client gets the latest result later.
+//!
+//! A shared run is scheduled like a read of the client that has watched longest. Each watcher also runs the query once
+//! when it is created. One stream may use half of the member's capacity for live queries that other streams leave free.
+//! A read set holds up to 128 ranges of keys, and 128 of rows. Beyond that, neighbouring ranges are merged, so the
+//! query also runs after some unrelated changes.
 
 mod watcher;
 

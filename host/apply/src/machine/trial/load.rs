@@ -8,6 +8,12 @@
 //!   a delete, to exercise the creation of a key.
 //!
 //! Invariant: any fault fails the trial, because after `finalise` no other machine could serve the request.
+//!
+//! The generated keys are under `!conformance/` and `~conformance/`. The sample has up to 50 stored keys, and up to 50
+//! recent requests are repeated after a delete. If the migration has only one step, the requests run before and after
+//! it. The trial then compacts up to about 300,000 revisions, and runs the rebuild and `check`. It also fails if the
+//! state machine keeps state in memory, or uses more fuel than probation allows. The plan that `deploy` prints counts
+//! only requests that were not rejected.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
