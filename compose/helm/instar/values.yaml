@@ -15,6 +15,9 @@ imagePullSecrets: []
 # The number of voters. With autoJoin, `helm upgrade` adds and removes members to match it.
 replicas: 3
 # Members add and replace themselves, so a lost volume needs no operator: auto, true or false.
+# With autoJoin, Helm waits for the chart's Job in an upgrade that removes members, an installation with
+# archive.url, and a rollback. A rollback that cannot list the members continues, and removes none.
+# With a root password, Helm waits for the Job after each installation and upgrade.
 autoJoin: auto
 # auto, new or existing. Set `existing` once the cluster runs: members without data then never found
 # an empty one. Without autoJoin, you need that before you add or replace a member with `instarctl`.

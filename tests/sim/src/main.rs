@@ -22,12 +22,14 @@
 //!   an entry's result.
 //! - Several flipped bits in the log between two starts, several damaged states at once, and a damaged state together
 //!   with membership changes or an operator.
-//! - The known limits of lost data (docs/failures.md), such as an old copy that starts before the other voters have every write that it
-//!   has forgotten. Without `--auto-join`, a disk is wiped only once all members know it, and a majority only together
-//!   with the other voters.
+//! - The known limits of lost data (docs/failures.md), such as an old copy that starts before the other voters have
+//!   every write that it has forgotten. Without `--auto-join`, a disk is wiped only once all members know it, and a
+//!   majority only together with the other voters.
 //! - A disaster before the upgrade is finalised, and a restore of such a cluster's backup that overlooks a voter: see
 //!   the limits.
 //! - Authentication with `--auto-join` or during a disaster, and the contents of the archive after one.
+//!
+//! `host/env/src/rare_paths.rs` lists the rare paths that seeds should reach.
 
 mod faults;
 mod operator;

@@ -1,12 +1,12 @@
 //! An operator who loses disks and makes mistakes, while the other faults go on.
 //!
-//! A seed that ends in 3, 7, 8 or 9 has an operator, who wipes disks, starts old copies of directories, sets
-//! clocks wrong, and finalises an upgrade. The operator leaves a quorum (`losses`), so all checks apply. Lost members must return,
-//! through `--auto-join` or by replacement.
+//! A seed that ends in 3, 7, 8 or 9 has an operator, who wipes disks, starts old copies of directories, sets clocks
+//! wrong, and finalises an upgrade. The operator leaves a quorum (`losses`), so all checks apply. Lost members must
+//! return, through `--auto-join` or by replacement.
 //!
-//! Before the faults begin, and so also before an upgrade is finalised, the operator may make one of the `mistakes`, which must
-//! change nothing: a leftover `--force-new-cluster`, a wiped member that lists only itself, a removed member's
-//! directory on another host, or a backup that is restored on one member.
+//! Before the faults begin, and so also before an upgrade is finalised, the operator may make one of the `mistakes`,
+//! which must change nothing: a leftover `--force-new-cluster`, a wiped member that lists only itself, a removed
+//! member's directory on another host, or a backup that is restored on one member.
 //!
 //! Three in four of these runs end with a `disaster`: `--force-new-cluster` while the others are down for a moment, a
 //! lost majority, or a restore or reinstallation under the old IDs. Meanwhile, a linearizable read on any host must
