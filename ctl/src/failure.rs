@@ -33,9 +33,9 @@ pub struct Failure {
     /// Printed after `Hint: `, for etcd messages that do not say what to do.
     pub hint: String,
     pub cause: Cause,
-    /// The code of a gRPC status, other than one of etcd's own errors.
+    /// The gRPC status code, if the failure is a gRPC status other than one of etcd's own errors.
     pub grpc_code: Option<Code>,
-    /// Whether `probe` has found that the endpoint has no leader.
+    /// Whether a check of the endpoint after the failure (see `probe`) has found that it has no leader.
     pub lacks_leader: bool,
     /// If a request has timed out during a retry: why the previous attempt had failed.
     pub last_error: Option<Box<str>>,

@@ -26,7 +26,7 @@ fn name_of(LiveQuery { key, mount, user, .. }: &LiveQuery) -> Name {
 
 pub(crate) struct SharedQueries {
     queries: Mutex<BTreeMap<Name, Weak<SharedQuery>>>,
-    /// Counts the watchers of all streams.
+    /// The member's limit on watchers of live queries, which all streams share.
     pub(crate) allowance: Arc<Allowance>,
 }
 
@@ -57,12 +57,13 @@ impl SharedQueries {
 
 pub(crate) struct SharedQuery {
     pub(crate) query: Arc<LiveQuery>,
-    /// Receivers are notified only if the value differs.
+    /// The query's latest result. Receivers are notified only if the result's value has changed.
     pub(crate) latest: watch::Sender<Option<LiveResult>>,
     /// The watcher that holds this lock runs the query after each change. When that watcher ends, the
     /// next one gets the lock.
     pub(crate) evaluator: tokio::sync::Mutex<()>,
-    /// The evaluator's subscription to the read set of the latest result.
+    /// The subscription of the watcher that holds `evaluator` to changes of the data that the latest result
+    /// has read.
     pub(crate) subscription: Mutex<SubscriptionState>,
     all: Arc<SharedQueries>,
 }

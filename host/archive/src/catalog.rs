@@ -16,22 +16,23 @@ use crate::target::{PlanError, Target};
 
 #[derive(Debug, Default)]
 pub struct Catalog {
-    /// In the order in which they began.
+    /// The selected histories, in the order in which they began.
     histories: Vec<(HistorySummary, ArchivedLog)>,
-    /// The highest of each number in the whole archive, whichever histories are selected.
+    /// The highest index, revision and time in the whole archive, including histories that are not selected.
     pub highest: Point,
-    /// Whether the histories are the running cluster's and its ancestors.
+    /// Whether `histories` has been narrowed to the running cluster's history and its ancestors.
     is_ancestry: bool,
 }
 
 /// A history as `archive status` lists it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct HistorySummary {
-    /// The name of its directory. If copies of a member share that, also the number of its first chain.
+    /// The name of the history's directory. If diverged logs share the directory, the name also has the
+    /// number of this history's first chain.
     pub cluster: String,
-    /// The ID that members log. An archive of an earlier release has none.
+    /// The history ID, as members print it in their logs. An archive of an earlier release has none.
     pub history: Option<String>,
-    /// Its first and its last object. Not every point between them need be restorable.
+    /// The positions of the history's first and last objects. Some points between them may not be restorable.
     pub start: Point,
     pub end: Point,
     pub ancestor: Option<AncestorSummary>,
@@ -39,10 +40,10 @@ pub struct HistorySummary {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AncestorSummary {
-    /// `restored` or `forced`.
+    /// How the later history branched off from this ancestor: `restored` or `forced`.
     pub origin: &'static str,
     pub history: String,
-    /// `None` if it is not in this archive.
+    /// The name of the ancestor's directory. `None` if the ancestor is not in this archive.
     pub cluster: Option<String>,
     pub revision: u64,
 }

@@ -55,7 +55,8 @@ pub fn format_time(time_ms: u64) -> String {
 /// The directory for one unbroken part of a log. A gap starts a new chain.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Chain {
-    /// The cluster's directory. Each history has its own, even with the same cluster ID.
+    /// The name of the cluster's directory in the archive. Each history has its own directory, even if two
+    /// histories have the same cluster ID.
     pub cluster: String,
     pub number: u64,
     /// The member that started the chain. Two members may choose the same number.
@@ -94,7 +95,8 @@ impl fmt::Display for Chain {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Base,
-    /// The entries from `first` on. The checksum of the last shows whether a log continues them.
+    /// The log entries from index `first` on. `checksum` is the checksum of the last entry, and shows whether
+    /// a member's log continues this segment.
     Segment {
         first: u64,
         checksum: u64,
@@ -108,12 +110,12 @@ pub struct History {
     pub ancestor: Option<Ancestor>,
 }
 
-/// The history that another has left, at a revision.
+/// The history from which another history has branched off, and the revision at which it did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ancestor {
     pub id: u64,
     pub revision: u64,
-    /// By `--force-new-cluster`, and not by a restore.
+    /// Whether `--force-new-cluster`, and not a restore, created the new history.
     pub is_forced: bool,
 }
 
@@ -143,18 +145,20 @@ impl Ancestor {
 pub struct Object {
     pub chain: Chain,
     pub kind: Kind,
-    /// The last entry that it holds, and when the uploader had applied it.
+    /// The position of the object's last log entry, with the time at which the uploader had applied that
+    /// entry.
     pub end: Point,
-    /// The time in the name, if a catalog has found it wrong and has corrected `end`.
+    /// The original time in the object's name, if that time was wrong and `end` has a corrected time.
     pub wrong_time_ms: Option<u64>,
     pub is_encrypted: bool,
-    /// Identifies the set of keys that it is encrypted to. Names of format 1 lack it.
+    /// A hash of the public keys to which the object is encrypted. Names of format 1 have no such hash.
     pub recipients: Option<u32>,
-    /// Only the name of a base has it, from format 2 on.
+    /// The history that the object belongs to. Only the name of a base snapshot has it, from format 2 on.
     pub history: Option<History>,
-    /// Set on the first segment of a chain that has left another log's, from format 2 on.
+    /// Whether this is the first segment of a chain whose writer's log differed from the previous chain. Only
+    /// names of format 2 record this.
     pub is_fork: bool,
-    /// The stored size. 0 until it is listed.
+    /// The object's size in the archive, or 0 if the object does not come from a listing.
     pub bytes: u64,
 }
 

@@ -16,13 +16,14 @@ const INDEX_BUMP: u64 = 1_000_000_000;
 pub struct Restore<'a> {
     pub cluster: &'a InitialCluster,
     pub members: &'a [NewMember<'a>],
-    /// The amount to add to the latest revision and the log index. Without it, the new cluster's first
-    /// leader skips all that the old cluster can have issued.
+    /// The amount to add to the latest revision and the log index. With `None`, the new cluster's first
+    /// leader skips all revisions that the old cluster can have issued.
     pub bump: Option<u64>,
     /// The amount to add to replicated time.
     pub bump_ms: u64,
     pub extra_buckets: ExtraSelection,
-    /// Called after the last row. The directories get their final names only if it succeeds.
+    /// A check that runs after the last row is restored. The data directories get their final names only if
+    /// the check succeeds.
     pub confirm: &'a dyn Fn() -> Result<(), BoxError>,
 }
 
@@ -32,7 +33,8 @@ pub struct RestoreReport {
     /// The revision of the new cluster.
     pub revision: u64,
     pub orphans: Vec<OrphanedKey>,
-    /// All extra buckets, whichever were restored. `ExtraSelection::None` leaves them unread.
+    /// All extra buckets in the backup, which hold Instar's own state, including those that were not
+    /// restored. With `ExtraSelection::None` they are not read, and this is `None`.
     pub extra: Option<Extra>,
 }
 

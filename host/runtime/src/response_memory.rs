@@ -17,9 +17,9 @@ use crate::limits::{CLAIM_FREE_BYTES, CLAIM_STEP_BYTES, RESERVED_BUFFER_BYTES};
 
 #[derive(Debug)]
 pub struct ResponseMemory {
-    /// The bound on one claim.
+    /// The most memory that one claim may hold.
     largest_bytes: usize,
-    /// The bound on all claims, at which a large one cannot grow.
+    /// The total of all claims beyond which a large claim cannot grow. Smaller claims may exceed it by half.
     shared_bytes: usize,
     used: Mutex<Used>,
 }
@@ -27,9 +27,9 @@ pub struct ResponseMemory {
 #[derive(Debug, Default)]
 struct Used {
     bytes: usize,
-    /// How many claims have been returned after their responses were built.
+    /// How many times a claim has released memory after its response was built.
     responses: u64,
-    /// What claims have returned since the allocator last gave memory back to the system.
+    /// The bytes that claims have released since the allocator last returned memory to the system.
     freed_bytes: usize,
 }
 
@@ -86,7 +86,7 @@ impl ResponseMemory {
 pub enum Shortage {
     /// No response may be this large.
     TooLarge,
-    /// Other responses hold the memory. Reserve this much before the next attempt.
+    /// Other responses hold the memory. The claim should reserve `wanted_bytes` before the next attempt.
     Taken { wanted_bytes: usize },
 }
 
@@ -100,7 +100,8 @@ pub struct Claim {
 #[derive(Debug, Default)]
 struct State {
     used_bytes: usize,
-    /// What it has of the member's memory: nothing while it is small, and then at least `used_bytes`.
+    /// The claim's share of the member's response memory. A small claim needs none. A larger claim holds at
+    /// least `used_bytes`.
     held_bytes: usize,
     shortage: Option<Shortage>,
 }

@@ -38,7 +38,7 @@ pub struct AppliedState {
     pub time_ms: u64,
     /// The state machine's revision after that entry.
     pub revision: u64,
-    /// XXH3-128 chained over every entry's writes, response and events.
+    /// A running XXH3-128 hash of the writes, responses and events of all applied entries.
     pub digest: u128,
     /// SHA-256 of the state machine that applied that entry.
     pub machine: [u8; 32],

@@ -79,12 +79,12 @@ pub trait MetricsBackend: StatusBackend {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftStatus {
     pub raft_term: u64,
-    /// 0 if no leader is known.
+    /// The leader's member ID, or 0 if no leader is known.
     pub leader: u64,
     /// Whether no leader is known only because a leadership transfer is in progress.
     pub is_transferring: bool,
     pub is_learner: bool,
-    /// Whether it is a learner that serves the whole API.
+    /// Whether this member is a replica: a learner that serves the whole API.
     pub is_replica: bool,
 }
 
@@ -109,7 +109,8 @@ pub struct NodeStatus {
     pub db_size_in_use_bytes: u64,
     pub state_file_bytes: u64,
     pub alarms: Vec<Alarm>,
-    /// Why this member does not serve, as a message for the operator, unless an alarm says it.
+    /// Why this member does not serve, as a message for the operator. `None` if it serves, or if an alarm
+    /// already gives the reason.
     pub error: Option<String>,
     /// What this member waits for before it can be ready, such as a quorum.
     pub awaited: Option<String>,

@@ -51,11 +51,11 @@ impl<'a> Message<'a> {
 /// The resources for receiving a message that exceeds the initial window.
 #[derive(Clone, Copy)]
 pub struct LargeMessages<'a> {
-    /// Shared by the whole server.
+    /// The memory budget for large messages, which the whole server shares.
     pub budget: &'a MessageBudget,
     /// Identifies the sender.
     pub client: &'a (dyn Fn() -> ClientId + Sync),
-    /// The backlog of the call's connection.
+    /// The state that the calls of this connection share. It is notified of each chunk of a large request.
     pub backlog: &'a SendBacklog,
 }
 
@@ -258,7 +258,8 @@ pub(crate) struct Responder<'a> {
     /// Echoes the client's content subtype.
     content_type: HeaderValue,
     response: SendResponse<Bytes>,
-    /// Set once the headers are sent, except while a `DirectSender` has it.
+    /// The HTTP/2 stream of the response. `None` before the headers are sent, and while a `DirectSender` has
+    /// the stream.
     stream: Option<SendStream<Bytes>>,
     shared: Option<SharedSendStream>,
     /// Whether a message has been partly sent.
@@ -267,7 +268,8 @@ pub(crate) struct Responder<'a> {
     /// Counts sent messages.
     meter: Call<'a>,
     sent_bytes: usize,
-    /// Asked before each message. Whoever sets it ends the call once it has returned false.
+    /// A check that runs before each message is sent. Once it has returned false, the code that set the check
+    /// must end the call.
     may_send: Option<&'a (dyn Fn() -> bool + Sync)>,
 }
 

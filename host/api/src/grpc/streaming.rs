@@ -52,13 +52,14 @@ pub struct Requests<'a> {
     meter: Call<'a>,
     /// Bytes that were received but not yet returned.
     buffer: BytesMut,
-    /// The part of `buffer` that still counts against the call's window.
+    /// The number of bytes in `buffer` that still count against the call's HTTP/2 flow-control window.
     held_bytes: usize,
     /// A message that awaits decompression.
     compressed: Option<Bytes>,
-    /// Budget for a message that exceeds the window. Held until the next message is requested.
+    /// The memory that is reserved for a message that exceeds the flow-control window. It is held until the
+    /// next message is requested.
     budget: Option<Reserved<'a>>,
-    /// The deadline for the next chunk of such a message.
+    /// The deadline for the next chunk of a message that exceeds the flow-control window.
     stall_deadline: Option<Instant>,
     /// Skips polling the body until data arrives. Most wake-ups of a watch are for events, not
     /// requests.

@@ -34,9 +34,10 @@ const ENOUGH_FUEL: u64 = limits::MODULE_FUEL / 2;
 
 /// Why an entry stopped early.
 pub(super) enum Stop {
-    /// By a module or by the host.
+    /// A module or the host has rejected the entry.
     Rejected(Rejection),
-    /// By the machine, in the last step.
+    /// The state machine has rejected the entry's latest step, or the host rejects it as the state machine
+    /// would under `NOSPACE`.
     RejectedByMachine(Rejection),
     /// A failure that is local to this member.
     Failed(ApplyFailure),
@@ -133,7 +134,7 @@ pub(super) struct EntryContext<'a, 'b> {
     pub origin: Origin,
     /// Whether the entry ends leases. If so, a reaction that fails cannot reject it.
     pub ends_leases: bool,
-    /// Whether it is a transaction with several calls, which share each module's fuel.
+    /// Whether the entry is a transaction with several procedure calls. Calls to one module share its fuel.
     pub has_several_calls: bool,
     /// The state before the entry.
     pub start: Checkpoint,
@@ -144,7 +145,8 @@ pub(super) struct EntryContext<'a, 'b> {
     /// The wall-clock time, if a module asked for it.
     told_wall_time_ms: Option<u64>,
     usage: Vec<Usage<'a>>,
-    /// The first run in `usage` that counts against the modules' fuel.
+    /// The index of the first run in `usage` that counts against the modules' fuel. Renewing the fuel moves
+    /// this index to the end.
     charged_from: usize,
     /// Each module that has missed a reaction, and the revision of those changes.
     missed: Vec<(&'a ActiveModule, u64)>,
@@ -153,7 +155,7 @@ pub(super) struct EntryContext<'a, 'b> {
 /// An executed entry.
 pub(super) struct Executed {
     pub outcome: Outcome,
-    /// Whether a module's slot was written, so that the modules must be reloaded.
+    /// Whether a module's stored record (`ModuleSlot`) was written, so that the modules must be reloaded.
     pub has_changed_modules: bool,
 }
 

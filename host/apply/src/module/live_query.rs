@@ -29,7 +29,7 @@ pub struct LiveQuery {
     pub key: Bytes,
     pub procedure: String,
     pub argument: Bytes,
-    /// `None` if the watch was created while authentication was off.
+    /// The user who created the watch. `None` if authentication was off at that time.
     pub user: Option<Arc<str>>,
 }
 
@@ -45,7 +45,7 @@ pub struct LiveResult {
     /// The applied index and the replicated time, which order the results of one query.
     pub index: u64,
     pub time_ms: u64,
-    /// Of the result's value alone.
+    /// A hash of the result's value, without the index and the time.
     pub fingerprint: Fingerprint,
     pub event: Arc<WatchEvent>,
 }
@@ -53,7 +53,8 @@ pub struct LiveResult {
 pub struct Evaluation {
     pub result: LiveResult,
     pub reads: Arc<ReadSet>,
-    /// False if the module declares that its queries ignore the time, and this one has read no clock.
+    /// Whether the result may change as time passes. False only if the module declares that its queries
+    /// ignore the time, and this query has read no clock.
     pub may_depend_on_time: bool,
 }
 

@@ -47,9 +47,10 @@ impl SharedQuerier {
 /// On whose behalf a module runs.
 #[derive(Debug, Clone)]
 pub enum Origin {
-    /// A client, with its user if it has one.
+    /// A client, with its user if the client is authenticated.
     Client(Option<kv::Identity>),
-    /// The client that this encoded request names. Few modules ask, so it is decoded on demand.
+    /// The client that sent this encoded request. Few modules ask for their caller, so the request is decoded
+    /// only on demand.
     ClientOf(Bytes),
     LeaseExpiry,
     Timer(String),
@@ -69,18 +70,21 @@ impl Origin {
 /// How keys are read and charged.
 #[derive(Clone)]
 pub enum ReadMode {
-    /// For version 1: a plain range request, charged at the machine's own fuel. That includes
-    /// counting the keys beyond the limit.
+    /// The mode for modules of interface version 1. A read is a plain range request, and costs the fuel that
+    /// the state machine uses for it, which includes counting the keys beyond the limit.
     Metered,
-    /// The latest keys, as they were before these changes.
+    /// Reads return the latest keys, with the given changes undone. With `None`, nothing is undone.
     Before(Option<Arc<BTreeMap<Bytes, TouchedKey>>>),
-    /// For one of several pages of changes, or a later call of a transaction.
+    /// The mode for one of several pages of changes, and for a call that follows other calls' writes in a
+    /// transaction.
     Page(BeforePage),
-    /// For a query.
+    /// The mode for a module's query, which runs outside the log.
     Query {
-        /// Whether the client chose the revision, at which private rows cannot be read.
+        /// Whether the client chose the revision. Such a query cannot read private rows, which have no
+        /// history.
         is_historical: bool,
-        /// The user whose permissions limit the reads, and the module's prefixes.
+        /// The user whose permissions limit the reads, and the module's granted prefixes. The user must be
+        /// allowed to read all those prefixes before the query may read private rows.
         restriction: Option<(kv::Identity, Arc<[Bytes]>)>,
     },
 }
@@ -88,12 +92,12 @@ pub enum ReadMode {
 /// How the state that a page's reaction reads differs from the latest one.
 #[derive(Clone)]
 pub struct BeforePage {
-    /// The changes of all pages. Those from the key `from` on are undone.
+    /// The changes of all pages. Reads undo the changes to `from` and to all later keys.
     pub changes: Arc<Touched>,
     pub from: Bytes,
     /// The revision before the changes.
     pub revision: u64,
-    /// The module's writes for the earlier pages. None is to a key of `changes`.
+    /// The module's writes for the earlier pages. They include no key that is in `changes`.
     pub written: Arc<KeyWrites>,
 }
 
@@ -111,7 +115,7 @@ pub struct MachineReader<T> {
     /// The revision to read at.
     pub revision: u64,
     pub origin: Origin,
-    /// The clock of the leader, or for a query that of this member.
+    /// The leader's wall-clock time. For a query, this member's wall-clock time.
     pub wall_time_ms: u64,
 }
 

@@ -44,7 +44,8 @@ use crate::limits;
 #[derive(Default)]
 pub struct Recent {
     pub commands: Vec<instar_runtime::Entry>,
-    /// Whether the log has all of the last entries, so that the commands are the same on every member.
+    /// Whether the log still has all entries that should be replayed. If so, every member has the same
+    /// commands.
     pub is_whole: bool,
 }
 
@@ -97,14 +98,16 @@ pub fn last_commands(
 
 /// The result of a replay.
 pub struct Replayed {
-    /// The state after it.
+    /// The state after the replay.
     pub view: Arc<View>,
-    /// `None` if there is nothing that members can compare.
+    /// The digest of the replay's results, which members compare. `None` if there were no commands, or if a
+    /// command faulted or used more fuel than probation allows.
     pub rehearsal: Option<pb::Rehearsal>,
-    /// The puts, transactions and deletes that the machine carried out.
+    /// The numbers of puts, transactions and deletes, in that order, that the state machine carried out.
     pub reached: [u64; 3],
-    /// The commands that have run without a fault, and the first trap, which the finalised machine has too.
+    /// The commands that have run without a fault.
     pub without_fault: Vec<Bytes>,
+    /// The first fault that cannot be due to a limit. The finalised state machine fails on that command too.
     pub shared_fault: Option<Fault>,
 }
 

@@ -25,12 +25,12 @@ const SCALE: u128 = 1 << 20;
 /// is below the limits, so the last one may exceed them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Limits {
-    /// What a client of the default weight may have in flight.
+    /// The total size of the requests that one client of the default weight may have in flight.
     pub(super) share: usize,
-    /// What all clients may have in flight.
+    /// The total size of the requests that all clients together may have in flight.
     pub(super) capacity: usize,
     pub(super) waiting: usize,
-    /// The memory that requests hold, also after they have ended.
+    /// The limit on the memory that all requests hold, including requests that have ended.
     pub(super) memory_bytes: usize,
     /// One client's share of `memory_bytes`. Memory that a client holds beyond its share does not
     /// count towards the total, so that one huge response does not block other clients.
@@ -59,9 +59,12 @@ pub(super) struct Request<T> {
 pub(super) struct FairQueue<T> {
     limits: Limits,
     accounts: BTreeMap<ClientId, Account<T>>,
-    /// By virtual time, and then by the oldest ticket.
+    /// The eligible clients that have waiting requests, ordered by virtual time, and then by the ticket of
+    /// their oldest request. The first client's request starts next.
     ready: BTreeMap<(u128, Ticket), ClientId>,
-    /// By waiting size divided by weight, and then by the newest ticket.
+    /// The clients that have waiting requests, ordered by the size of those requests divided by the client's
+    /// weight, and then by the ticket of the newest. If too much is waiting, the last client's newest request
+    /// is rejected.
     backlogs: BTreeMap<(u128, Ticket), ClientId>,
     /// The virtual time at which the last request started.
     clock: u128,

@@ -21,7 +21,7 @@ use super::watcher_index::WatcherIndex;
 const RESPONSE_REVISIONS: usize = 1_000;
 
 pub struct Delivery {
-    /// In the order in which they get their final response.
+    /// The watchers that still wait for their final response, in the order in which they get it.
     watchers: VecDeque<WatcherKey>,
     index: WatcherIndex,
     /// The store's revision, for response headers.
@@ -30,14 +30,15 @@ pub struct Delivery {
     next: i64,
     /// The next response of each watcher that is still in the delivery.
     pending: HashMap<WatcherKey, Pending>,
-    /// If the delivery is of a large revision: the rows of each watcher that has any.
+    /// For a delivery of one large revision: the range of stored rows to send to each watcher that has events
+    /// in that revision.
     spans: HashMap<WatcherKey, RowSpan>,
 }
 
 /// A watcher's next response.
 #[derive(Default)]
 struct Pending {
-    /// The watcher's `next`.
+    /// The first revision that this response may include: the watcher's `next` when the response was begun.
     from: i64,
     events: Vec<Arc<WatchEvent>>,
     /// The revision of the last event.

@@ -11,7 +11,7 @@ use crate::limits;
 #[derive(Debug, Default)]
 pub struct Stream {
     pub watchers: HashMap<i64, WatcherKey>,
-    /// The total size of its watchers' keys and range ends.
+    /// The total size of the keys and range ends of the stream's watchers.
     pub key_bytes: usize,
     /// The next ID to try for a watcher that did not choose one.
     pub next_id: i64,
@@ -30,7 +30,7 @@ pub struct Stream {
     /// A pending progress request, which gets its response once the hub reaches this revision.
     pub progress_wanted: Option<i64>,
     pub outbox: Outbox,
-    /// The client and the method that its watchers count for.
+    /// The client and the method to which the load statistics attribute the stream's watchers.
     pub owner: Box<TopRow>,
 }
 

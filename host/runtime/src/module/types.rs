@@ -27,7 +27,7 @@ pub struct ModuleDescription {
     pub interface: u32,
     /// Whether the module declares that no result of a query depends on the replicated time.
     pub queries_ignore_time: bool,
-    /// Whether it wants a timer when it is enabled again.
+    /// Whether the module asks for an `on-timer` call when it is enabled after having been disabled.
     pub notices_enabling: bool,
 }
 
@@ -101,11 +101,11 @@ impl Hook<'_> {
 /// What a hook returns unless it rejects. Each hook sets only its own fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reply {
-    /// Of `call` and `query`.
+    /// The result of `call` or `query`.
     pub body: Bytes,
-    /// Of `query`: the cursor of the next page, or empty.
+    /// The cursor of the next page of a `query`. Empty after the last page.
     pub next: Bytes,
-    /// Of `admit`.
+    /// The warnings that `admit` returns.
     pub warnings: Vec<String>,
 }
 
@@ -113,7 +113,7 @@ pub struct Reply {
 #[derive(Debug)]
 pub struct Finished {
     pub reply: Result<Reply, Rejection>,
-    /// To be discarded if the reply is a rejection.
+    /// The hook's writes. The caller must discard them if the reply is a rejection.
     pub written: Written,
     /// The wall-clock time, if the module asked for it.
     pub wall_time_ms: Option<u64>,
@@ -181,7 +181,7 @@ pub struct Read<'a> {
     pub end: Option<&'a [u8]>,
     pub limit: u32,
     pub keys_only: bool,
-    /// The read fails with [`crate::Fault::is_answer_too_long`] once it has collected more.
+    /// The read fails with [`crate::Fault::is_answer_too_long`] once its result exceeds this size.
     pub max_bytes: usize,
 }
 
@@ -233,7 +233,7 @@ pub struct Access {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timer {
     pub after_ms: u64,
-    /// 0 if it does not repeat.
+    /// The interval at which the timer repeats, or 0 if it fires only once.
     pub every_ms: u64,
     pub payload: Bytes,
 }
@@ -245,7 +245,7 @@ pub struct Written {
     pub keys: BTreeMap<Bytes, Option<(Bytes, i64)>>,
     /// The module's own rows.
     pub rows: BTreeMap<Bytes, Option<Bytes>>,
-    /// By name. `None` cancels the timer.
+    /// The timers to set, by name. `None` cancels the timer.
     pub timers: BTreeMap<Bytes, Option<Timer>>,
     /// The IDs and TTLs, in seconds, of the leases to grant before the keys are written.
     pub granted: Vec<(i64, u32)>,

@@ -15,26 +15,28 @@ use crate::server::refusals::{JoinError, Refused};
 pub struct Facts {
     pub flags: Flags,
     pub disk: Disk,
-    /// The files that were set aside at an earlier start.
+    /// What is recorded in `member.set-aside`, the directory to which an earlier start moved unusable data.
     pub set_aside: Option<Record>,
     /// Whether `--wal-dir` has a log of a member that was in this data directory.
     pub has_earlier_log: bool,
     /// Whether the files of a new member could be written.
     pub is_writable: bool,
-    /// The other members of `--initial-cluster`, and those that the files name.
+    /// The other members of `--initial-cluster`, and the members that the data directory lists.
     pub peers: Vec<Peer>,
-    /// Who answers at this member's own peer URLs.
+    /// The response from this member's own peer URLs. It shows whether they lead to this process or to
+    /// another.
     pub own_address: Answer,
-    /// A member that is not in `--initial-cluster`, and has called this one as its peer.
+    /// The ID of a member that is not in `--initial-cluster`, and has contacted this member as a peer.
     pub caller: Option<u64>,
     pub archive: Archive,
-    /// Without `--auto-join`: what the latest member list says about this member.
+    /// Without `--auto-join`: the result of looking this member up in the latest member list from a peer.
     pub added: Option<Result<Joined, JoinError>>,
-    /// The member whose place the leader has refused, because it still answers.
+    /// The ID of the member that the leader has refused to replace with this one, because that member still
+    /// responds.
     pub still_answers: Option<u64>,
-    /// The data incarnation with which this member asks to join.
+    /// The random ID of the data directory (its incarnation) with which this member asks to join.
     pub incarnation: [u8; 16],
-    /// For how long it has asked and listened.
+    /// For how long this member has been querying its peers and listening for their requests.
     pub waited: Duration,
 }
 
@@ -42,7 +44,7 @@ pub struct Facts {
 pub struct Flags {
     pub name: String,
     pub peer_urls: Vec<String>,
-    /// The IDs that follow from `--initial-cluster`.
+    /// The cluster ID and the member ID that are computed from `--initial-cluster`.
     pub cluster_id: u64,
     pub member_id: u64,
     pub state: ClusterState,
@@ -54,7 +56,7 @@ pub struct Flags {
 #[derive(Debug, Clone)]
 pub enum Disk {
     Empty,
-    /// The record is read only with `--force-new-cluster`.
+    /// The member can start from its files. The record is empty unless `--force-new-cluster` is set.
     Usable(Record),
     /// The link to the log on the disk of `--wal-dir` is dangling.
     LogDiskMissing,
@@ -64,13 +66,13 @@ pub enum Disk {
 /// Why a member cannot go on under its ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// Its log or its identity is lost, or its leader has found the log outdated.
+    /// The member's log or identity file is lost, or the leader has found the log outdated.
     Damaged,
     /// A peer has said that the ID was removed, or belongs to another data directory. That peer may be
     /// of another cluster with the same IDs.
     Disowned,
     RemovedByForce,
-    /// It was admitted, but has received nothing.
+    /// The cluster has admitted the member, but the member has received no log entry.
     NeverJoined,
 }
 
@@ -78,17 +80,18 @@ pub enum Fault {
 pub struct Peer {
     pub name: String,
     pub urls: Vec<Url>,
-    /// Whether the files name it as a voter.
+    /// Whether the data directory lists this peer as a voter.
     pub is_voter: bool,
     pub answer: Answer,
 }
 
-/// What the archive has of a cluster with the ID in the flags. Only founding depends on it.
+/// Whether the archive has data of the cluster ID that follows from the flags. This affects only the decision
+/// to create a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Archive {
-    /// Also without an archive.
+    /// The archive has no data of this cluster, or no archive is configured.
     Nothing,
-    /// With the reason.
+    /// The archive has not responded yet, or cannot be listed. The string is the reason.
     Unknown(String),
     HasCluster,
 }
@@ -106,12 +109,12 @@ pub struct Joined {
 pub enum Action {
     /// Start with the files as they are.
     Serve,
-    /// Start as the only member.
+    /// Start as the only member, for `--force-new-cluster`.
     Force,
     Found,
-    /// Take the ID that an operator has added.
+    /// Join under the member ID that an operator has added with `member add`.
     Enter(Joined),
-    /// Ask the leader for a place.
+    /// Ask the leader to add this member, or to replace another member with it.
     Join(Join),
     /// Change nothing, and decide again when a fact changes.
     Wait(Wait),
@@ -120,18 +123,18 @@ pub enum Action {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Join {
-    /// The index of the peer whose answer is the leader's.
+    /// The index of the peer through which the leader was found.
     pub peer: usize,
-    /// The member that it replaces, or 0.
+    /// The ID of the member to replace, or 0 to be added as a new member.
     pub member_id: u64,
-    /// This happens only after the leader has agreed.
+    /// What to do with this member's existing files, once the leader has admitted the member.
     pub files: OldFiles,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OldFiles {
     None,
-    /// They have nothing from a cluster.
+    /// Delete the files, which hold no data from a cluster.
     Delete,
     SetAside(Earlier),
 }
@@ -139,25 +142,27 @@ pub enum OldFiles {
 /// What a member waits for. `explain` has the messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Wait {
-    /// Requests are in flight, or it still listens for callers.
+    /// Requests to peers are in flight, or the member still listens for peers that may contact it.
     Answers,
     LogDisk,
-    /// Other members know of data, but have no leader.
+    /// Other members have data, but no leader.
     Quorum,
-    /// It has or had data, and no member that it knows of says anything about a cluster.
+    /// The member's files are unusable, and no peer reports a running cluster.
     Cluster,
-    /// It could found the cluster, once all initial members can.
+    /// The member could create the cluster, and waits until all initial members can too.
     InitialMembers,
-    /// It would found the cluster, but for this sign that one exists.
+    /// The member does not create a cluster, because of this evidence that the cluster already exists.
     NotFounding(Sign),
-    /// Leaders of two clusters answer, and either could be meant.
+    /// The leaders of two clusters respond, and the member could belong to either.
     OneCluster,
-    /// The leader does not know its name, and it may not ask to be added.
+    /// The leader has no member of this name, and this member may only replace one. An operator must run
+    /// `member add`.
     Addition,
     Place(NoPlace),
-    /// The cluster that answers is not known to continue its data.
+    /// A cluster responds, but is not known to have all of this member's data.
     OwnCluster,
-    /// It would take the place of its successor, but cannot confirm that it has that one's address.
+    /// The cluster lists another ID at this member's peer URL. The member would replace that ID, but cannot
+    /// confirm that the URL leads to this process.
     OwnAddress,
     /// Another member is about to force a new cluster too.
     OneForcedMember,
@@ -177,7 +182,7 @@ pub enum Sign {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Exit {
-    /// With the error that has made the files unusable, or the disk unwritable.
+    /// The member's files are unusable or its disk is unwritable, and it exits with that error.
     Disk,
     Join(JoinError),
     Refused(Refused),

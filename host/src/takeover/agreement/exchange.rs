@@ -49,14 +49,15 @@ struct Seen {
     urls: BTreeSet<String>,
     /// The member that responded to the last poll of each URL.
     reached: BTreeMap<String, u64>,
-    /// The members that were reported as running on another platform.
+    /// The members whose execution environment this binary does not support. Each is logged only once.
     foreign: BTreeSet<u64>,
 }
 
 pub struct Exchange {
     own: watch::Sender<pb::TakeoverStatus>,
     seen: watch::Sender<Seen>,
-    /// The term and the directory of the accepted state.
+    /// The converted state that this member has accepted, and that peers may fetch: its term and its
+    /// directory.
     offered: Mutex<Option<(u64, Staged)>>,
     connector: Arc<PeerConnector>,
 }

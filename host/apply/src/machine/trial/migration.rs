@@ -21,10 +21,11 @@ use crate::machine::{migration, schema};
 
 /// The migration to try.
 pub struct Plan {
-    /// With no table locked.
+    /// The state machine that migrates the rows. It may write all its tables, including those of the new
+    /// schema.
     pub machine: Machine,
     from_schema: u32,
-    /// Empty unless the migration has begun.
+    /// The position at which a migration in progress continues. Empty if the migration has not begun.
     cursor: Bytes,
     room: Room,
 }
@@ -37,9 +38,9 @@ pub struct Measured {
     pub longest: Duration,
     /// XXH3-64 of all that was written.
     pub digest: u64,
-    /// The keys and values of all writes.
+    /// The total size of the keys and values that the migration wrote.
     pub written_bytes: u64,
-    /// By how much they make the rows larger.
+    /// By how much the migration increases the total size of the rows. Negative if the rows shrink.
     pub growth_bytes: i64,
 }
 
