@@ -42,7 +42,7 @@ pub struct Checked {
     /// Whether the server has the Plans service.
     pub(crate) is_instar: bool,
     pub transactions: u64,
-    /// The modules that may still reject it.
+    /// The modules that the check has not covered, and that may therefore still reject the plan.
     pub unchecked_modules: Vec<String>,
 }
 

@@ -20,7 +20,7 @@ pub struct Reaction {
     pub keys: BTreeSet<Bytes>,
     /// The prefixes under which all keys are the module's.
     prefixes: BTreeSet<Bytes>,
-    /// Whether it may write others.
+    /// Whether the module may also write keys that this reaction does not list.
     pub is_incomplete: bool,
 }
 

@@ -21,7 +21,8 @@ pub enum Existing {
 #[derive(Debug, Clone, Copy)]
 pub struct Import {
     pub existing: Existing,
-    /// Otherwise a key that had a lease is skipped, because a lock or a registration would outlive its owner.
+    /// Whether to import keys that had a lease, without the lease. Otherwise such keys are skipped, because a
+    /// lock or a registration would outlive its owner.
     pub drops_leases: bool,
 }
 

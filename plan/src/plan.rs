@@ -48,7 +48,7 @@ pub struct Item {
     pub guard: Option<i64>,
     #[prost(enumeration = "Action", tag = "5")]
     pub action: i32,
-    /// For [`Action::Leave`].
+    /// For [`Action::Leave`]: the name of the module that derives the key.
     #[prost(string, tag = "6")]
     pub module: String,
 }
@@ -124,10 +124,10 @@ impl Words {
 }
 
 pub struct Plan {
-    /// In the order in which they were planned, without the unchanged ones.
+    /// The plan's items in the order in which they were planned, without those for unchanged keys.
     pub(crate) items: Spool<Item>,
     counts: [u64; ACTIONS],
-    /// Of the writes.
+    /// The total size of the planned creates, updates and deletes.
     pub size: PlanSize,
     /// The modules that are granted its keys, by name.
     pub modules: BTreeMap<String, Reaction>,

@@ -37,7 +37,7 @@ struct Search {
     compacted: Option<i64>,
     /// The same for the beginning of the archive.
     archived_after: Option<u64>,
-    /// etcd has none.
+    /// Whether the server reports the times of revisions. etcd does not.
     has_times: bool,
 }
 

@@ -272,7 +272,8 @@ enum Interruption {
 /// The client of an HTTP/2 connection.
 struct Http2Client<C> {
     certificate_name: Option<CertificateName>,
-    /// For a loopback connection, that of the HTTP client.
+    /// The client's connection. For the internal loopback connection that serves an HTTP client, this is the
+    /// HTTP client's connection.
     socket: Arc<ClientConnection>,
     http_client: Option<Arc<Client<C>>>,
 }

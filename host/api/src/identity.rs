@@ -52,7 +52,7 @@ pub(crate) struct Caller<'a> {
     certificate_name: Option<&'a CertificateName>,
     pub(crate) connection: &'a Arc<ClientConnection>,
     pub(crate) account: &'a Account,
-    /// That of the HTTP/2 connection on which the response is sent, if there is one.
+    /// The send backlog of the HTTP/2 connection that carries the response, if there is such a connection.
     pub(crate) backlog: Option<&'a SendBacklog>,
     /// Set if the call must end when its access is withdrawn.
     pub(crate) access: Option<&'a Arc<CallAccess>>,

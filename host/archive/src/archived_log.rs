@@ -19,9 +19,9 @@ pub struct ArchivedLog {
 /// Points that follow each other without a hole, and can all be restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Range {
-    /// In order, and never empty.
+    /// The base snapshots, in order. There is at least one.
     pub bases: Vec<Object>,
-    /// Those after the first base, in order. Each ends later than the one before.
+    /// The segments after the first base snapshot, in order. Each ends later than the one before.
     pub segments: Vec<Object>,
     pub summary: Summary,
 }

@@ -76,7 +76,7 @@ pub struct Exported {
     pub has_later: bool,
     /// Names the histories that were not chosen.
     pub others: Vec<String>,
-    /// The highest of each number in the whole archive.
+    /// The highest index, revision and time in the whole archive.
     pub highest: Point,
     /// Whether the next write was made under a wrong clock, and so may be before the target.
     pub is_time_doubtful: bool,

@@ -23,7 +23,7 @@ pub fn is_too_old(version: &str) -> bool {
      release"
 )]
 pub struct TooOld {
-    /// Its name or ID.
+    /// The name or ID of the member whose release is too old.
     pub member: String,
 }
 

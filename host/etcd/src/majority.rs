@@ -28,7 +28,7 @@ pub struct Count {
 #[derive(Clone, Debug)]
 pub struct EtcdReport {
     pub url: String,
-    /// Empty if it did not list them.
+    /// The IDs of the cluster's voters. Empty if the member did not list them.
     pub voters: BTreeSet<u64>,
     /// Whether it has served a linearizable read, which takes a leader with a quorum.
     pub has_quorum: bool,

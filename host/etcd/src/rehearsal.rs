@@ -102,7 +102,7 @@ impl EtcdFlags {
 #[derive(Deserialize, Serialize)]
 pub struct Job {
     pub flags: EtcdFlags,
-    /// Takes all files that the job writes.
+    /// The directory for all files that the job writes.
     pub scratch: PathBuf,
     pub task: Task,
 }
@@ -127,9 +127,9 @@ pub struct Round {
     pub index: u64,
     /// A revision that etcd had reached by that entry.
     pub revision: u64,
-    /// Those since the last round, at least up to that entry.
+    /// etcd's changes since the last round, at least up to the entry at `index`.
     pub changes: Vec<Change>,
-    /// Taken after the last round, and before that entry.
+    /// A hash of etcd's data that was taken after the last round, and before the entry at `index`.
     pub hash: Option<Hash>,
 }
 

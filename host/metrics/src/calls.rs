@@ -74,7 +74,7 @@ pub enum Shape {
 
 #[derive(Debug, Clone)]
 pub struct Method {
-    /// Includes the package.
+    /// The full name of the gRPC service, such as `etcdserverpb.KV`.
     pub service: String,
     pub name: String,
     pub kind: MethodKind,

@@ -33,7 +33,7 @@ pub struct Gauges {
     pub db_size_in_use_bytes: u64,
     pub state_file_bytes: u64,
     pub disk: DiskGauges,
-    /// Both are 0 if unknown.
+    /// The memory limit. This field and `memory_used_bytes` are 0 if unknown.
     pub memory_limit_bytes: u64,
     pub memory_used_bytes: u64,
     pub backup_age_s: u64,
@@ -54,7 +54,7 @@ pub struct Gauges {
 /// The disk's budget.
 #[derive(Debug, Clone, Default)]
 pub struct DiskGauges {
-    /// `None` if unknown. The next two are then 0.
+    /// The free disk space. `None` if unknown, and then `reserve_bytes` and `room_bytes` are 0.
     pub free_bytes: Option<u64>,
     pub reserve_bytes: u64,
     pub room_bytes: i64,

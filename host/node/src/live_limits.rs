@@ -20,7 +20,7 @@ pub(crate) type RoomRequest = (u64, oneshot::Sender<bool>);
 pub struct LiveLimits {
     flags: ClusterLimits,
     cluster: watch::Sender<ClusterLimits>,
-    /// Set with `--early-compaction`.
+    /// The channel on which to ask for an early compaction. It is set only with `--early-compaction`.
     room_requests: OnceLock<mpsc::Sender<RoomRequest>>,
 }
 

@@ -73,7 +73,7 @@ struct Saver {
     times: Arc<RevisionTimes>,
     /// The file and its number of records. `None` if it must be written again.
     open: Option<(File, usize)>,
-    /// The last revision in it.
+    /// The last revision that has been written to the file.
     saved: u64,
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 /// A member that is missing, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Absent {
-    /// Its name, and what it lacks if that is not simply a response.
+    /// The member's name. If more than a response is missing from that member, the text also says what.
     pub who: String,
     /// The latest error. It may change from one attempt to the next.
     pub why: Option<String>,

@@ -96,7 +96,7 @@ pub struct RaftOptions {
     pub snapshot_entries: u64,
     /// The number of entries that the log keeps before the last snapshot.
     pub kept_entries: u64,
-    /// The size above which it keeps fewer.
+    /// The log keeps fewer than `kept_entries` if those entries exceed this size.
     pub kept_bytes: u64,
     /// The size of the newest entries that are cached in memory.
     pub log_cache_bytes: usize,

@@ -48,7 +48,7 @@ impl Engines {
 #[derive(Clone)]
 pub struct Runtime {
     engines: Arc<[Engines; Ruleset::ALL.len()]>,
-    /// What loading compiles for.
+    /// The ruleset for which a state machine or module is compiled when it is loaded.
     preferred: Ruleset,
     cache_dir: Option<PathBuf>,
     cache_access: Access,

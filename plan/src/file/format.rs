@@ -86,7 +86,8 @@ pub(super) struct Object {
     #[serde(skip)]
     pub elements: Option<Vec<Object>>,
 
-    /// jq may have rounded it, and the JSON gateway quotes it. etcdctl omits the lease 0.
+    /// The key's lease ID. It is a raw JSON value, because jq may have rounded the ID, and the JSON gateway
+    /// quotes it. etcdctl omits the field for a key without a lease.
     pub lease: Option<Value>,
     create_revision: Option<IgnoredAny>,
     mod_revision: Option<IgnoredAny>,

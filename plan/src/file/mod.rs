@@ -46,7 +46,7 @@ fn and(all: &mut All, holds: bool) {
 
 struct Reader {
     file: KeyFile,
-    /// Where an export begins, until it ends.
+    /// The place at which the current export begins. `None` once its end marker has been read.
     unended: Option<Place>,
     elements_lack_values: All,
     /// An element's key is in base64, in which a slash would begin a key that is not text.

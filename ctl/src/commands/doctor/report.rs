@@ -20,7 +20,8 @@ pub struct Problem {
 pub struct Report {
     pub endpoints: Vec<Problem>,
     pub cluster: Vec<Finding>,
-    /// This host need not run a member, so its problems explain none of the cluster's.
+    /// The findings about the host that runs `doctor`. They come last, because that host need not run a
+    /// member, so they explain none of the cluster's problems.
     pub host: Vec<Finding>,
 }
 

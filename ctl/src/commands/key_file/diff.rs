@@ -48,7 +48,7 @@ impl Source for Side<'_> {
 /// An argument, with the flags that concern it.
 struct Operand {
     file: Option<KeyFile>,
-    /// `None` takes that of the other operand.
+    /// The prefix to compare. With `None`, the other operand's prefix is used.
     prefix: Option<Bytes>,
     revision: i64,
     /// What the header says besides the prefix.

@@ -90,7 +90,8 @@ impl Engine {
 
 pub struct Warning {
     pub text: String,
-    /// Set by the server's log field `impact`.
+    /// Whether the warning may make connections fail. The server marks such a log line with the field
+    /// `impact`.
     pub may_fail_connections: bool,
 }
 

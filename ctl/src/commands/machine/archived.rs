@@ -17,7 +17,7 @@ use crate::output::shadow;
 /// The result of a comparison.
 pub struct Compared {
     pub report: ShadowReport,
-    /// Says from when on the entries were compared.
+    /// The period that was compared, as text for the report, such as "since" and a time.
     pub period: String,
     /// The trial of its migration with the last requests, if it has one.
     pub migration: Option<Check>,

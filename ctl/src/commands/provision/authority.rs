@@ -77,7 +77,7 @@ pub struct Subject<'a> {
 }
 
 pub struct Authorities {
-    /// By `Side`: the issuer, and its own certificate.
+    /// The issuer and the certificate of each CA, indexed by `Side`.
     sides: Vec<(Issuer<'static, KeyPair>, String)>,
     valid_days: u64,
 }

@@ -103,7 +103,7 @@ pub struct Writing<'a> {
     pub remote: &'a Remote<'a>,
     pub output: &'a Output,
     pub checked: Checked,
-    /// With revisions in place of times.
+    /// The command line that finishes the plan, with revisions in place of times.
     pub invocation: Invocation,
 }
 

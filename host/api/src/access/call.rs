@@ -22,9 +22,9 @@ use crate::users;
 
 /// What a call was opened with.
 pub(crate) struct Credential {
-    /// Empty if the caller has none.
+    /// The caller's user name. Empty for an unauthenticated caller.
     pub(crate) user: Arc<str>,
-    /// `None` for a certificate.
+    /// The caller's token. `None` if the caller has authenticated with a certificate.
     pub(crate) token: Option<Arc<Token>>,
 }
 
@@ -101,7 +101,7 @@ pub(crate) struct CallAccess {
 #[derive(Default)]
 struct State {
     right: Option<Right>,
-    /// At the last check with authentication on.
+    /// The user's permissions at the last check while authentication was on.
     rights: Option<Arc<Rights>>,
     withdrawal: Option<Withdrawal>,
 }

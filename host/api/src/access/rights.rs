@@ -21,7 +21,7 @@ pub(super) struct Rights {
     /// The tenant's name and ID.
     pub(super) tenant: Option<(String, u64)>,
     is_root: bool,
-    /// In ascending order, and with a gap between any two.
+    /// The key ranges that the user may read, in ascending order. Ranges that touch or overlap are merged.
     readable: Vec<(Bytes, End)>,
 }
 

@@ -41,7 +41,7 @@ pub struct Shared {
 #[derive(Clone, Copy)]
 pub struct DryRunRequest {
     pub(crate) digest: instar_apply::MachineDigest,
-    /// Its state has this entry.
+    /// The log index that the dry run's state must have reached for its report to count.
     pub(crate) index: u64,
     pub(crate) at: Instant,
 }

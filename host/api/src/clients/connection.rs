@@ -22,7 +22,7 @@ pub(crate) type Address = Option<SocketAddr>;
 
 pub(crate) struct ClientConnection {
     pub(crate) address: Address,
-    /// Ascends in the order of arrival.
+    /// The connection's sequence number. A later connection has a higher number.
     pub(super) number: u64,
     pub(super) opened: Instant,
     state: Mutex<State>,

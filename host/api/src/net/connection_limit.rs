@@ -12,7 +12,7 @@ use crate::limits;
 pub(crate) struct ConnectionLimit {
     pub(crate) limit: usize,
     clients: Arc<Semaphore>,
-    /// For the metrics ports, once `clients` is used up.
+    /// Extra permits for connections to the metrics ports, which are used once `clients` has none left.
     probes: Arc<Semaphore>,
 }
 

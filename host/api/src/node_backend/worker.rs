@@ -21,7 +21,7 @@ pub struct NodeBackend {
     /// A warm instance. Only this worker's thread uses it, so the lock is never contended.
     reader: Mutex<ActiveQuerier>,
     pub(super) query_pool: Arc<QueryPool>,
-    /// For `Priority::Low`.
+    /// The threads that run scans at `Priority::Low`.
     pub(super) scan_pool: Arc<QueryPool>,
     pub(super) module_pool: Arc<QueryPool>,
     pub(super) leases: LeaseClient,

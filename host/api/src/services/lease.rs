@@ -181,7 +181,7 @@ pub(crate) async fn keep_alive<C: LeaseBackend>(
 /// The renewals of one stream whose responses are not queued yet.
 struct Renewals<'a, F: Future> {
     open: FuturesOrdered<F>,
-    /// Counts those of all streams on this thread.
+    /// The number of renewals in flight on all streams of this thread.
     of_thread: &'a AtomicUsize,
 }
 

@@ -19,7 +19,7 @@ use crate::identity::{self, Caller};
 pub(super) struct Request<'a, C> {
     service: &'a Service<C>,
     caller: Caller<'a>,
-    /// As the state machine takes it.
+    /// The request, encoded for the state machine.
     encoded: Bytes,
     /// Whether etcd's entry for the request would exceed `--max-request-bytes`.
     is_too_large: bool,

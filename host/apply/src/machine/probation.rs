@@ -30,7 +30,7 @@ use crate::failure::ApplyFailure;
 
 pub struct Probation<'a> {
     pub machine: &'a Machine,
-    /// Loads the machine that is trusted.
+    /// Loads the previous state machine, which applies the entry if the one on probation fails.
     pub previous: &'a dyn Fn() -> Result<Machine, ApplyFailure>,
     /// Whether an invalid row is a fault.
     pub checks_rows: bool,

@@ -29,7 +29,7 @@ use crate::limits::{DESCRIBED_INVALID_ROWS, REPAIRED_KEY_BYTES, REPAIRED_ROWS};
 #[derive(Debug, Default)]
 pub struct InvalidRows {
     pub count: u64,
-    /// As many as one entry may name.
+    /// The first invalid rows, up to the number that one repair entry in the log may list.
     pub first: Vec<pb::repair::Row>,
     /// Describes the first few.
     pub examples: Vec<String>,

@@ -82,7 +82,8 @@ pub(super) struct Shared {
     report: Mutex<pb::ShadowReport>,
     queued_bytes: AtomicUsize,
     pub queued_query_bytes: AtomicUsize,
-    /// Kept outside the report, so that no client waits for its lock.
+    /// The number of skipped queries. It is kept outside the report, so that no client waits for the report's
+    /// lock.
     pub skipped_queries: AtomicU64,
     pub is_cancelled: AtomicBool,
     is_done: AtomicBool,

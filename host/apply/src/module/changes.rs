@@ -24,9 +24,10 @@ pub(super) enum Changed {
 
 pub(super) struct Changes {
     pub keys: Arc<Touched>,
-    /// The revision before them.
+    /// The revision before the changes.
     revision: u64,
-    /// Unless a key changed twice, one with version 1 is new and needs no read.
+    /// Whether a key with version 1 is known to be new, so that its previous value need not be read. False if
+    /// a key has changed twice, or if the rules require reading the committed state.
     trusts_versions: bool,
 }
 

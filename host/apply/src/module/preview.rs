@@ -31,7 +31,7 @@ use crate::limits::{MODULE_EVENT_BYTES, MODULE_HOST_QUERY_FUEL};
 struct Preview<'a> {
     view: &'a Arc<View>,
     registry: &'a Arc<ComponentRegistry>,
-    /// Set while authentication is on.
+    /// The caller's identity. `None` while authentication is off.
     caller: Option<Identity>,
     moment: Moment,
     reader: MachineReader<View>,

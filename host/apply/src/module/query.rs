@@ -34,7 +34,8 @@ const OUT_OF_RANGE: u32 = 11;
 pub struct ModuleQuery {
     pub request: QueryModuleRequest,
     pub identity: Option<kv::Identity>,
-    /// Through a mount, the API has checked the caller's permission for the key.
+    /// How the query has arrived. If it came through a mount, the API has already checked the caller's
+    /// permission for the key.
     pub via: Via,
     /// The replicated time.
     pub time_ms: u64,

@@ -33,7 +33,7 @@ pub struct Checked {
 
 #[derive(Deserialize)]
 pub(super) struct Prefix {
-    /// Its place in the configuration.
+    /// The name of the setting in the module's configuration that has this prefix, for error messages.
     setting: String,
     pub prefix: String,
     /// Whether the module needs all keys under it. Otherwise some are enough.

@@ -19,7 +19,7 @@ pub struct Wait {
     /// The call is repeated when a key or a private row with one of these prefixes changes.
     pub keys: Vec<Vec<u8>>,
     pub rows: Vec<Vec<u8>>,
-    /// It is also repeated after this time.
+    /// The call is also repeated after this time, even if nothing has changed.
     pub after: Option<Duration>,
     /// This long after its first attempt, the call ends with `result`.
     pub timeout: Option<Duration>,

@@ -107,7 +107,7 @@ pub struct ModuleRules {
 #[derive(Debug, Clone, Copy)]
 pub struct ReactionPages {
     pub keys: usize,
-    /// If there are several pages, and a module of interface version 1 reacts.
+    /// Replaces `keys` if the changes need several pages, and a module of interface version 1 reacts.
     pub keys_for_version_1: usize,
 }
 

@@ -26,7 +26,7 @@ pub struct Tail {
     /// The last entry that has been returned or skipped.
     index: u64,
     commit_index: u64,
-    /// Those after `index`. Reading stops at the first that is committed.
+    /// The entries after `index` that have been read. Reading stops once the first of them is committed.
     entries: VecDeque<Entry>,
     minor_version: u32,
 }

@@ -154,7 +154,7 @@ fn client_config(
 #[derive(Debug)]
 struct PeerVerifier {
     servers: ServerVerifier,
-    /// `None` with self-signed certificates.
+    /// The rules that the peer's certificate must meet. `None` with self-signed certificates.
     rules: Option<Rules>,
 }
 

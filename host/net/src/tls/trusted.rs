@@ -222,7 +222,7 @@ pub(super) fn verify_tls13_signature(
 /// Verifies server certificates.
 #[derive(Debug)]
 pub struct ServerVerifier {
-    /// `None` accepts any certificate.
+    /// The trusted CAs. With `None`, any certificate is accepted.
     authorities: Option<Authorities>,
     checks_name: bool,
 }

@@ -29,7 +29,7 @@ const REQUEST_POLL: Duration = Duration::from_secs(1);
 
 pub struct Bases {
     uploader: Arc<Uploader>,
-    /// The last check, if it has found the chain sound.
+    /// The result of the last check, if it found that the chain's latest point can be restored.
     sound: Option<Sound>,
     /// The loss that was last reported, so that it is reported once.
     loss: Option<String>,

@@ -36,11 +36,11 @@ pub struct Progress {
 struct Known {
     /// The last segment of a chain that this member's log continues.
     end: Option<Object>,
-    /// When that last changed.
+    /// When `end` last changed.
     advanced: Option<Instant>,
-    /// Applied indices beyond it, each with the time at which it was first seen.
+    /// The applied log indices after `end`, each with the time at which it was first seen.
     unarchived: VecDeque<(u64, Instant)>,
-    /// Set while that chain is not known to restore its end.
+    /// Since when the chain's latest point has not been known to be restorable. `None` while it is.
     unsound_since: Option<Instant>,
     restorable: Option<Point>,
     base_requests: Vec<BaseRequest>,

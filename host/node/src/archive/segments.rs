@@ -71,7 +71,7 @@ impl Role {
 
 pub struct Segments {
     uploader: Arc<Uploader>,
-    /// For the timeouts of requests to Raft.
+    /// The async runtime on which this thread waits for its requests to Raft, which have timeouts.
     runtime: Runtime,
     /// The last segment of each of the newest chains.
     ends: BTreeMap<Chain, Object>,

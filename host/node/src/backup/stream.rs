@@ -23,7 +23,7 @@ const DISK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A backup that is being written. Dropping it ends that.
 pub struct BackupStream {
-    /// Without the checksum, which is the last chunk.
+    /// The size of the backup without its checksum, which is sent as the last chunk.
     pub size_bytes: u64,
     pub chunks: mpsc::Receiver<Result<Bytes, SnapshotError>>,
 }

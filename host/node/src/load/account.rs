@@ -29,7 +29,7 @@ pub enum Stage {
 #[derive(Debug, Default)]
 pub struct Notes {
     pub user: Option<Arc<str>>,
-    /// It may be left empty if it names no keys.
+    /// The encoded request. It may be left empty for a request that names no keys.
     pub request: Bytes,
     pub request_bytes: usize,
     /// The state machine's response, without its header.

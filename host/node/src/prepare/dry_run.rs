@@ -43,7 +43,7 @@ use super::replay::replay;
 
 /// What a dry run works on.
 pub struct Subject {
-    /// As it would run if it were activated.
+    /// The state machine to test, set up as it would run after its activation.
     pub machine: Machine,
     /// The last finalised machine.
     pub trusted: Machine,

@@ -39,7 +39,7 @@ pub struct Runner {
     pub directory: PathBuf,
     /// The member's memory limit.
     pub memory_bytes: u64,
-    /// Held by the one that runs, until its thread has ended.
+    /// The lock that allows one dry run at a time. A dry run holds it until its thread has ended.
     pub turn: Arc<Mutex<()>>,
 }
 

@@ -31,7 +31,8 @@ pub struct Client {
     pub(super) weight: u32,
     pub(super) rate_limit: Option<Arc<RateLimit>>,
     pub(super) tenant: Option<Arc<Tenant>>,
-    /// `None` if its responses stay in the server.
+    /// The connection that carries the client's responses. `None` if the responses are not sent over the
+    /// network.
     connection: Option<Arc<Connection>>,
 }
 

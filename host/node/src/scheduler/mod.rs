@@ -450,7 +450,7 @@ impl Drop for RefusalGuard<'_> {
 /// Tracks whether small requests have arrived recently. If so, fewer bytes of large writes may be in flight.
 struct SmallRequests {
     began: Instant,
-    /// In milliseconds since `began`.
+    /// The time until which the last small request counts as recent, in milliseconds since `began`.
     recent_until: AtomicU64,
 }
 

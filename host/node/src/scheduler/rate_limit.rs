@@ -32,7 +32,7 @@ pub(super) struct RateLimit {
 
 /// What the requests that wait for any rate limit share.
 pub(super) struct Throttled {
-    /// The size of the writes among them.
+    /// The total size of the writes that wait for a rate limit.
     pub(super) bytes: Arc<Allowance>,
     pub(super) metrics: QueueMetrics,
 }

@@ -59,7 +59,7 @@ pub enum Interrupted {
 /// response is sent.
 #[must_use]
 pub struct Unsent {
-    /// `None` for a small read.
+    /// The response's share of the memory budget. `None` for a small read.
     memory: Option<Memory>,
     _reservation: Reservation,
 }

@@ -35,9 +35,10 @@ pub struct Successor {
 }
 
 pub struct Outdated {
-    /// Its reason is empty if it has a successor.
+    /// The description of the outdated component. Its `reason` is empty if `successor` is set.
     pub listed: OutdatedComponent,
-    /// `None` unless a release has built it.
+    /// The version with which the upgrade replaces the component. `None` unless a release has built the
+    /// component.
     pub successor: Option<Successor>,
 }
 
@@ -54,7 +55,7 @@ enum Builder {
 
 pub struct Finder {
     machines: Arc<ComponentRegistry>,
-    /// By the digests of the modules that had a slot at the last search.
+    /// Who has built each module that was installed at the last search, by the module's digest.
     builders: Mutex<BTreeMap<MachineDigest, Builder>>,
 }
 

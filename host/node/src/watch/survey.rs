@@ -9,7 +9,7 @@ use crate::limits;
 pub struct Surveyed<'a> {
     pub owner: &'a TopRow,
     pub key: &'a [u8],
-    /// As on the wire.
+    /// The end of the watched range, encoded as in etcd's API.
     pub range_end: &'a [u8],
     /// The number of watchers that it stands for.
     pub count: u64,

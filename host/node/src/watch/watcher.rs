@@ -21,7 +21,8 @@ pub struct WatchRequest {
     pub range_end: Bytes,
     /// 0 means after the current revision.
     pub start_revision: i64,
-    /// For this client, earlier revisions count as compacted, and this one has no events.
+    /// The oldest revision that this client may read. A watch from an earlier revision fails as compacted,
+    /// and the events of this revision itself are not sent.
     pub first_revision: i64,
     pub prev_kv: bool,
     pub no_put: bool,

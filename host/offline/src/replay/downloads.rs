@@ -18,7 +18,8 @@ type Download = JoinHandle<Result<File, StoreError>>;
 pub struct Downloads {
     store: Arc<dyn Store>,
     directory: PathBuf,
-    /// In the order in which they will be taken: first these, then the waiting ones.
+    /// The downloads that have started, in the order in which they will be used. The waiting objects follow
+    /// them.
     started: VecDeque<(Object, Download)>,
     waiting: VecDeque<Object>,
 }

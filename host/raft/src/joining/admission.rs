@@ -29,7 +29,8 @@ const NEEDS_CREDENTIALS: &str = "authentication is on, and the leader does not v
     replaces one, or give all members https peer URLs and --peer-trusted-ca-file";
 
 pub struct Admission {
-    /// `None` if this member runs without the flag, and so admits only members that were added.
+    /// The settings of `--auto-join`. `None` without that flag: this member then admits only members that an
+    /// operator has added.
     pub settings: Option<AutoJoin>,
     pub leader: LeaderClient,
     pub changer: Arc<MembershipChanger>,

@@ -29,7 +29,7 @@ pub struct Batcher {
 /// The batches in flight.
 #[derive(Default)]
 struct Batches {
-    /// Their total number of proposals.
+    /// The total number of proposals in the batches.
     proposals: AtomicUsize,
     ended: Notify,
 }

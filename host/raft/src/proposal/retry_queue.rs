@@ -16,7 +16,7 @@ const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
 /// The commands that were not queued.
 #[derive(Default)]
 pub struct Rejected {
-    /// Too close to their deadline for a retry.
+    /// The proposals that are too close to their deadline for a retry.
     pub late: Vec<ProposalId>,
     pub without_room: Vec<ProposalId>,
 }

@@ -37,9 +37,9 @@ const HOST_FRAME_BYTES: usize = 1 << 20;
 /// The stack of a kind of guest, in counted bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DepthLimit {
-    /// For all frames of one core instance.
+    /// The limit on the total size of all stack frames of one core instance.
     pub bytes: u32,
-    /// For one frame.
+    /// The limit on the size of one stack frame.
     pub frame_bytes: u32,
     /// The core instances that a guest can have. Each has its own count.
     pub instances: u32,
@@ -122,7 +122,8 @@ pub(crate) fn instrument(core: &[u8], limit: DepthLimit) -> Result<Vec<u8>, Rewr
 /// What a function needs of the stack.
 struct Frame {
     bytes: u64,
-    /// If not, the frame can only be the last one, and is not counted.
+    /// Whether the function calls any function. If not, its frame is always the top of the stack, and is not
+    /// counted.
     has_calls: bool,
     /// The offset of the first instruction.
     start: usize,

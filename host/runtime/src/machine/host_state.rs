@@ -74,7 +74,7 @@ pub(crate) struct HostState {
     pub source: Source,
     /// The body of a query response. `None` if the call may not build one.
     pub answer: Option<Vec<u8>>,
-    /// The limit on its size.
+    /// The limit on the size of `answer`.
     pub answer_bytes: usize,
     /// Whether the call may get counts at past revisions. They differ between members, so it must
     /// be false wherever the call's result or fuel is replicated.

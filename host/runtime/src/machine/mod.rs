@@ -71,7 +71,7 @@ struct Inner {
 /// A state machine's code for one ruleset.
 pub(super) struct Code {
     pre: InstancePre<HostState>,
-    /// For apply instances.
+    /// Like `pre`, but linked for the instances that apply log entries.
     apply_pre: InstancePre<HostState>,
     exports: Exports,
     wit_version: WitVersion,

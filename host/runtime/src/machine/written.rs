@@ -32,7 +32,8 @@ pub(crate) struct Written {
     earned_rows: u64,
     earned_bytes: u64,
     earned_key: usize,
-    /// Earned, and not yet added to the budget.
+    /// The extra fuel that the state machine has earned, such as by removing rows, and that has not been
+    /// added to its budget yet.
     earned_fuel: u64,
 }
 

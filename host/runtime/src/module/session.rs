@@ -46,7 +46,7 @@ pub(super) enum LeaseRefusal {
 /// How much one call may write.
 #[derive(Clone, Copy)]
 pub(super) struct WriteLimits {
-    /// Keys, and separately rows and timers.
+    /// The limit on written keys. The same limit applies separately to the total of written rows and timers.
     count: usize,
     bytes: usize,
 }

@@ -61,7 +61,7 @@ pub(crate) enum Answer {
 /// One call of an export.
 pub(crate) struct Run<'a> {
     pub export: Export,
-    /// Of a call or a query.
+    /// The procedure's name and how it answered, if this run is a call or a query.
     pub procedure: Option<(&'a str, Answer)>,
     pub failed: bool,
     pub fuel: u64,

@@ -61,7 +61,8 @@ pub(crate) struct CallState {
     /// Set when an import or the resource limiter aborts the call.
     abort: Option<Abort>,
     log_lines: u32,
-    /// Set in a read for a client.
+    /// The share of the member's response memory that this call's memory counts against. It is set only in a
+    /// read for a client.
     pub claim: Option<std::sync::Arc<crate::Claim>>,
 }
 

@@ -41,7 +41,7 @@ pub type Sender = http2::SendRequest<Body>;
 /// What is known of the members that run etcd.
 pub struct EtcdCluster {
     pub client_urls: Vec<Url>,
-    /// `None` until they have been asked.
+    /// Whether the members that run etcd have a quorum. `None` until they have been asked.
     pub has_quorum: Option<bool>,
 }
 
@@ -62,7 +62,7 @@ pub struct Upstream {
 
 pub struct Upstreams {
     cluster: watch::Receiver<EtcdCluster>,
-    /// With the certificate for clients, and with that for peers.
+    /// Two connectors: the first uses the TLS settings for clients, and the second those for peers.
     connectors: [Arc<Connector>; 2],
     cluster_id: u64,
 }

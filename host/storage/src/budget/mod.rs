@@ -89,7 +89,7 @@ pub struct Figures {
     /// The least free space on any of the volumes.
     pub free_bytes: u64,
     pub reserve_bytes: u64,
-    /// Negative once the reserve is in use.
+    /// The space that is left for new data. Negative once the reserve is in use.
     pub room_bytes: i64,
 }
 

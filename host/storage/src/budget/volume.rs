@@ -55,7 +55,8 @@ pub(super) struct Volume {
     pub limit: AtomicI64,
     /// `None` if the size of the volume is unknown.
     pub measured: Mutex<Option<Measured>>,
-    /// Under one lock, so that a measurement cannot count space twice while it is being released.
+    /// The reserve and the unused parts of the data files. One lock covers both, so that a measurement cannot
+    /// count space twice while that space is being released.
     spare: Mutex<Spare>,
 }
 
@@ -74,7 +75,7 @@ pub(super) struct Measured {
     total: u64,
     /// What this process may allocate.
     pub free: u64,
-    /// By `DataFile`.
+    /// The space of each data file, indexed by `DataFile`.
     pub files: [FileSpace; 2],
     pub is_shared: bool,
 }

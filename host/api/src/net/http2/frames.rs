@@ -28,7 +28,7 @@ pub(super) const PRIORITY: u8 = 0x20;
 /// The header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Head {
-    /// Of the payload.
+    /// The length of the frame's payload.
     pub(super) length: usize,
     pub(super) kind: u8,
     pub(super) flags: u8,

@@ -33,7 +33,7 @@ pub(super) struct Target {
 pub(super) struct Scope {
     principal: Principal,
     page_keys: usize,
-    /// Within the prefix, sorted and disjoint.
+    /// The key ranges within the prefix that the caller may read, sorted and disjoint.
     readable: Vec<Span>,
     pub(super) revision: i64,
     /// The number of readable keys under the prefix.

@@ -52,7 +52,7 @@ pub(super) struct Progress {
     pub(super) visited_keys: u64,
     pub(super) keys: u64,
     revision: i64,
-    /// Empty at the end.
+    /// The key at which the scan continues. Empty if the scan is complete.
     next: Bytes,
 }
 

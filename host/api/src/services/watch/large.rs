@@ -76,7 +76,7 @@ pub(super) struct LargeMessage<'a, C> {
     pub(super) service: &'a Service<C>,
     pub(super) stream: &'a WatchStream<'a>,
     pub(super) id: i64,
-    /// For the headers.
+    /// The revision to put in the response headers.
     pub(super) revision: i64,
     pub(super) prev_kv: bool,
     pub(super) fragment: bool,

@@ -24,7 +24,7 @@ const ROW_OVERHEAD_BYTES: u64 = 64;
 #[derive(Debug, Clone)]
 pub struct Room {
     pub memory_bytes: u64,
-    /// It is created when it is needed, and deleted afterwards.
+    /// The directory for a copy of the state on disk. It is created when needed, and deleted afterwards.
     pub directory: PathBuf,
 }
 

@@ -56,7 +56,7 @@ pub struct Load {
     pub trusted: Machine,
     /// Further prefixes for the generated workload.
     pub prefixes: Vec<String>,
-    /// Without those that fail on any machine.
+    /// The recent commands from the log that the replay has run without a fault.
     pub recent: Vec<Bytes>,
 }
 

@@ -163,11 +163,11 @@ struct Label {
 /// A `block`, `loop` or `if` that has not ended, or the function.
 struct Frame {
     end: Label,
-    /// In a loop.
+    /// The label of the loop's header. `None` unless this is a `loop`.
     header: Option<Label>,
     /// In an `if` before its `else`: the block that tests the condition, and the parameters.
     alternative: Option<(Block, Vec<Value>)>,
-    /// Of the operand stack, without the parameters.
+    /// The height of the operand stack at the start of the block, without the block's parameters.
     height: usize,
 }
 

@@ -271,7 +271,7 @@ fn store(operator: &Operator<'_>) -> Option<(u64, Spare)> {
 struct Added {
     first_spare: u32,
     pages: u32,
-    /// [`PAGE_LIMIT`] or [`GROW`].
+    /// The index of the added global [`GROW`] or [`PAGE_LIMIT`], depending on the ruleset.
     growth: u32,
 }
 
