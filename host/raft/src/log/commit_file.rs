@@ -9,6 +9,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use instar_env::thread::spawn_blocking;
 use instar_storage::{Log, create_private};
@@ -35,27 +36,49 @@ pub fn read(directory: &Path, log: &Log) -> Result<Option<LogId>, StartError> {
 }
 
 /// Runs on the Raft runtime until it shuts down.
+///
+/// The pause and the wait for a write come after the next commit, when both have usually ended. Waiting
+/// right after each write would wake the Raft thread twice more per commit.
 pub async fn keep_current(directory: PathBuf, log: LogStore) {
-    let (mut file, mut has_warned) = (None, false);
+    let mut writer = Writer { path: directory.join(FILE), file: None, has_warned: false };
+    log.wait_commit().await;
     loop {
-        let committed = log.next_commit().await;
-        let (path, open) = (directory.join(FILE), file.take());
-        let written = spawn_blocking(move || write(&path, open, committed)).await;
-        match written.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            Ok(open) => file = Some(open),
-            Err(_) if has_warned => {}
-            Err(error) => {
-                has_warned = true;
-                tracing::warn!(%error, "cannot record the commit index outside the log");
-            }
+        let (committed, began) = (log.committed(), Instant::now());
+        let writing = spawn_blocking(move || writer.record(committed));
+        log.wait_commit().await;
+        if began.elapsed() < limits::COMMIT_FILE_INTERVAL {
+            tokio::time::sleep_until((began + limits::COMMIT_FILE_INTERVAL).into()).await;
         }
-        tokio::time::sleep(limits::COMMIT_FILE_INTERVAL).await;
+        // The task is cancelled only at shutdown, and a panic in it ends the process.
+        let Ok(idle) = writing.await else { return };
+        writer = idle;
     }
 }
 
-fn write(path: &Path, open: Option<File>, id: LogId) -> io::Result<File> {
-    let file = open.map_or_else(|| create_private(path), Ok)?;
-    let numbers = [id.leader_id.term, id.leader_id.node_id, id.index].map(u64::to_le_bytes);
-    file.write_all_at(numbers.as_flattened(), 0)?;
-    Ok(file)
+struct Writer {
+    path: PathBuf,
+    /// `None` before the first write, and after a failed one.
+    file: Option<File>,
+    has_warned: bool,
+}
+
+impl Writer {
+    fn record(mut self, committed: Option<LogId>) -> Self {
+        if let Some(id) = committed
+            && let Err(error) = self.write(id)
+            && !self.has_warned
+        {
+            self.has_warned = true;
+            tracing::warn!(%error, "cannot record the commit index outside the log");
+        }
+        self
+    }
+
+    fn write(&mut self, id: LogId) -> io::Result<()> {
+        let file = self.file.take().map_or_else(|| create_private(&self.path), Ok)?;
+        let numbers = [id.leader_id.term, id.leader_id.node_id, id.index].map(u64::to_le_bytes);
+        file.write_all_at(numbers.as_flattened(), 0)?;
+        self.file = Some(file);
+        Ok(())
+    }
 }

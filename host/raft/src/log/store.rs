@@ -178,14 +178,9 @@ impl LogStore {
         tail.committed.max(tail.last_purged)
     }
 
-    /// Waits until there was a commit since the last call, and returns the latest.
-    pub async fn next_commit(&self) -> LogId {
-        loop {
-            self.shared.commits.notified().await;
-            if let Some(committed) = self.committed() {
-                return committed;
-            }
-        }
+    /// Waits until there was a commit since the last call.
+    pub async fn wait_commit(&self) {
+        self.shared.commits.notified().await;
     }
 
     pub fn last_log_id(&self) -> Option<LogId> {
