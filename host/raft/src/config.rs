@@ -36,10 +36,11 @@
 //! a stale read. Check both after a change of version. `linearizability::under_leader_pauses` and the simulator test
 //! them.
 //!
-//! - The read shortcut (`read/leadership_check.rs`). A follower's request for a read index carries its highest vote. If
-//!   that follower and the leader are a quorum, the leader sends no heartbeat. That is safe because the follower read
-//!   its vote after the read began, and the leader checks its own after that. So neither had voted for a later leader,
-//!   and every quorum includes one of them. Under `ReadPolicy::LeaseRead`, openraft must return an index that covers
+//! - The read shortcut (`read/leadership_check.rs`). A follower's request for a read index or a renewal carries its
+//!   highest vote. If that follower and the leader are a quorum, the leader sends no heartbeat. That is safe because the
+//!   follower read its vote after the request began, and the leader checks its own after that. So neither had voted for
+//!   a later leader, and every quorum includes one of them.
+//!   Under `ReadPolicy::LeaseRead`, openraft must return an index that covers
 //!   all committed entries, with the leader's own term. Instar takes only the index, and relies on no lease.
 //! - The responses to heartbeats (`peer_service/heartbeats.rs`). A follower answers a heartbeat itself, without waiting
 //!   for openraft or its disk, and passes it to openraft afterwards. That is safe because the follower first compares
