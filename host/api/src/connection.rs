@@ -356,7 +356,11 @@ async fn serve_http2<C: Backend>(
                 }
                 Interruption::LargeRequest => {
                     large_request.set(backlog.large_request.notified());
-                    windows.widen(&mut connection, || socket.may_widen(service.clients.has_tenants()));
+                    windows.add_waiting(&mut connection, backlog.waiting_bytes.load(Ordering::Relaxed));
+                    // A wider window would only let more of the waiting requests arrive.
+                    if !service.large_messages.has_waiting_messages() {
+                        windows.widen(&mut connection, || socket.may_widen(service.clients.has_tenants()));
+                    }
                 }
                 Interruption::Stopping => {
                     shutdown.begin();

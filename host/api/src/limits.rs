@@ -96,6 +96,9 @@ pub const AUTH_ATTEMPTS: u32 = 1_000;
 
 /// The reserve for one large message of each client, besides their shared budget, as a divisor of that.
 pub const MESSAGE_RESERVE_DIVISOR: usize = 4;
+/// The bytes that may have arrived of messages which wait for that budget, as a multiple of the budget. Unlike
+/// a message that is being served, these bytes exist only once.
+pub const WAITING_MESSAGES_FACTOR: usize = 4;
 /// The most that a state machine's estimate adds to the size of a write.
 pub const WRITE_WORK_BYTES: u64 = 64 << 20;
 

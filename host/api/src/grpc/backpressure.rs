@@ -24,8 +24,10 @@ pub struct SendBacklog {
     /// get has counted its response by then.
     below_limit: Notify,
     pub(crate) scheduled: Arc<Connection>,
-    /// Notifies the connection of each chunk of a large request, so that it widens its windows.
+    /// Notifies the connection of each chunk of a large request, so that it adjusts its windows.
     pub(crate) large_request: Notify,
+    /// The bytes that have arrived of this connection's requests which wait for the memory budget.
+    pub(crate) waiting_bytes: AtomicUsize,
     pub(crate) go_away: Arc<GoAway>,
 }
 

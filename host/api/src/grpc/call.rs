@@ -7,11 +7,12 @@
 
 use std::future::poll_fn;
 use std::io::Read;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use futures_util::FutureExt;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
@@ -64,6 +65,34 @@ impl<'a> LargeMessages<'a> {
         self.budget.take(bytes, self.client).await
     }
 
+    /// Reserves the budget for a message that is still arriving on `body`. While the message has to wait, this
+    /// moves what arrives to `buffer`, and adds its size to `held`, the bytes that the call's window lacks.
+    /// The connection's window grows by as much. Otherwise waiting calls would use up that window, and a call
+    /// that has its budget could never receive the rest of its message. Cancel-safe.
+    pub(crate) async fn reserve_while_receiving(
+        self,
+        bytes: usize,
+        body: &mut RecvStream,
+        buffer: &mut BytesMut,
+        held: &mut usize,
+    ) -> Result<Reserved<'a>, Status> {
+        let mut reserving = pin!(self.reserve(bytes));
+        if let Some(reserved) = reserving.as_mut().now_or_never() {
+            return reserved;
+        }
+        let mut waiting = self.budget.begin_waiting(self.backlog);
+        loop {
+            waiting.raise_to(*held)?;
+            let chunk = tokio::select! {
+                biased;
+                reserved = &mut reserving => return reserved,
+                Some(chunk) = body.data() => chunk.map_err(cancelled)?,
+            };
+            *held += chunk.len();
+            buffer.extend_from_slice(&chunk);
+        }
+    }
+
     /// Lets the client send more of a message that has reserved its budget, and asks the connection
     /// to widen its windows.
     pub(crate) fn release(self, body: &mut RecvStream, bytes: usize) {
@@ -105,14 +134,18 @@ async fn receive_rest<'a>(
         release(body, held);
         return Ok(Message { bytes: first, _budget: None });
     }
+    // Without a budget it grows as bytes arrive, so that a claimed length alone allocates nothing.
+    let mut message = BytesMut::from(first.as_ref());
     let mut budget = None;
     if length + FRAME_PREFIX_BYTES > limits::CALL_WINDOW_BYTES as usize {
-        budget = Some(large_messages.reserve(length).await?);
+        // Boxed, to keep the future small for small messages.
+        let reserving =
+            large_messages.reserve_while_receiving(length, body, &mut message, &mut held);
+        budget = Some(Box::pin(reserving).await?);
+        message.reserve(length.saturating_sub(message.len()));
         large_messages.release(body, held);
         held = 0;
     }
-    // Grow as bytes arrive, so that a claimed length alone allocates nothing.
-    let mut message = BytesMut::from(first.as_ref());
     while message.len() < length {
         let chunk = next_chunk(body).await?.ok_or_else(unexpected_end)?;
         message.extend_from_slice(&chunk);
@@ -231,11 +264,11 @@ async fn next_chunk(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
             Status::new(Code::Unknown, "instar: the request did not arrive in time")
         })?,
     };
-    match ready {
-        Some(Ok(chunk)) => Ok(Some(chunk)),
-        Some(Err(error)) => Err(Status::new(Code::Cancelled, error.to_string())),
-        None => Ok(None),
-    }
+    ready.transpose().map_err(cancelled)
+}
+
+pub(crate) fn cancelled(error: h2::Error) -> Status {
+    Status::new(Code::Cancelled, error.to_string())
 }
 
 pub(crate) fn release(body: &mut RecvStream, bytes: usize) {

@@ -1,16 +1,21 @@
 //! The memory budget for request messages that are larger than a call's flow-control window.
 //!
-//! Invariant: while the shared budget is used up, each client can still receive memory for one message at a time,
-//! from a reserve. A client whose messages arrive slowly, or wait for a lock, therefore blocks no other client.
+//! Invariants:
+//! - While the shared budget is used up, each client can still receive memory for one message at a time, from a
+//!   reserve. A client whose messages arrive slowly, or wait for a lock, therefore blocks no other client.
+//! - The bytes that have arrived of messages which wait for the budget are limited too, apart from one initial
+//!   window per connection. A message beyond that limit is refused at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use instar_node::scheduler::ClientId;
 use parking_lot::Mutex;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
+use super::backpressure::SendBacklog;
 use super::status::{Code, Status};
 use crate::limits;
 
@@ -21,6 +26,17 @@ pub struct MessageBudget {
     reserve_kib: u32,
     /// One permit for each client that uses the reserve.
     turns: Mutex<BTreeMap<ClientId, Arc<Semaphore>>>,
+    /// The bytes that have arrived of all messages which wait for the budget.
+    waiting_bytes: AtomicUsize,
+    max_waiting_bytes: usize,
+}
+
+/// Counts the bytes that have arrived of one message which waits for the budget, until it is dropped. The
+/// message's connection adds them to its window.
+pub(crate) struct Waiting<'a> {
+    budget: &'a MessageBudget,
+    connection: &'a SendBacklog,
+    bytes: usize,
 }
 
 /// The memory of one message, until it is dropped.
@@ -33,7 +49,17 @@ impl MessageBudget {
     pub fn new(bytes: usize) -> Self {
         let reserve_kib = kib(bytes / limits::MESSAGE_RESERVE_DIVISOR);
         let [shared, reserve] = [kib(bytes), reserve_kib].map(|it| Semaphore::new(it as usize));
-        Self { shared, reserve, reserve_kib, turns: Mutex::default() }
+        let max_waiting_bytes = bytes.saturating_mul(limits::WAITING_MESSAGES_FACTOR);
+        let (turns, waiting_bytes) = Default::default();
+        Self { shared, reserve, reserve_kib, turns, waiting_bytes, max_waiting_bytes }
+    }
+
+    pub(crate) fn has_waiting_messages(&self) -> bool {
+        self.waiting_bytes.load(Ordering::Relaxed) > 0
+    }
+
+    pub(crate) fn begin_waiting<'a>(&'a self, connection: &'a SendBacklog) -> Waiting<'a> {
+        Waiting { budget: self, connection, bytes: 0 }
     }
 
     /// Without the reserve.
@@ -58,10 +84,7 @@ impl MessageBudget {
         // Boxed, to keep the future small for small messages.
         match Box::pin(timeout(limits::RECEIVE_STALL, either)).await {
             Ok(Ok(reserved)) => Ok(reserved),
-            Ok(Err(_)) | Err(_) => Err(Status::new(
-                Code::ResourceExhausted,
-                "instar: too many large requests at once, try again later",
-            )),
+            Ok(Err(_)) | Err(_) => Err(too_many()),
         }
     }
 
@@ -92,6 +115,37 @@ impl Reserved<'_> {
     }
 }
 
+impl Waiting<'_> {
+    /// Records that `bytes` of the message have arrived in all.
+    ///
+    /// # Errors
+    /// The waiting messages take too much memory.
+    pub(crate) fn raise_to(&mut self, bytes: usize) -> Result<(), Status> {
+        let more = bytes - std::mem::replace(&mut self.bytes, bytes);
+        let of_server = more + self.budget.waiting_bytes.fetch_add(more, Ordering::Relaxed);
+        let of_connection = more + self.connection.waiting_bytes.fetch_add(more, Ordering::Relaxed);
+        if of_server > self.budget.max_waiting_bytes
+            && of_connection > limits::CALL_WINDOW_BYTES as usize
+        {
+            return Err(too_many());
+        }
+        self.connection.large_request.notify_one();
+        Ok(())
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.budget.waiting_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.connection.waiting_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.connection.large_request.notify_one();
+    }
+}
+
+fn too_many() -> Status {
+    Status::new(Code::ResourceExhausted, "instar: too many large requests at once, try again later")
+}
+
 fn kib(bytes: usize) -> u32 {
     u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX)
 }
@@ -113,5 +167,19 @@ mod tests {
         assert_eq!((held.len(), all("light").len()), (17, 1));
         let _half = held.swap_remove(0).shrunk_to(512 << 10);
         assert_eq!(budget.free_bytes(), 512 << 10);
+    }
+
+    #[test]
+    fn waiting_messages_are_limited_apart_from_one_window_per_connection() {
+        let (budget, window) = (MessageBudget::new(1 << 20), limits::CALL_WINDOW_BYTES as usize);
+        let [heavy, light] = <[SendBacklog; 2]>::default();
+        let (mut first, mut second) = (budget.begin_waiting(&heavy), budget.begin_waiting(&light));
+        assert_eq!(first.raise_to(limits::WAITING_MESSAGES_FACTOR << 20), Ok(()));
+        assert_eq!(budget.begin_waiting(&heavy).raise_to(1), Err(too_many()));
+        assert_eq!(second.raise_to(window), Ok(()));
+        assert_eq!(second.raise_to(window + 1), Err(too_many()));
+        drop((first, second));
+        assert!(!budget.has_waiting_messages());
+        assert_eq!(heavy.waiting_bytes.into_inner(), 0);
     }
 }

@@ -123,6 +123,9 @@ impl<'a> Requests<'a> {
                     continue;
                 }
                 self.make_room_for(length).await?;
+                if self.buffer.len() >= FRAME_PREFIX_BYTES + length {
+                    continue;
+                }
             }
             match self.chunk().await? {
                 Some(chunk) => {
@@ -171,7 +174,11 @@ impl<'a> Requests<'a> {
         }
         if self.stall_deadline.is_none() {
             self.budget = None;
-            self.budget = Some(self.large_messages.reserve(length).await?);
+            let Self { body, buffer, held_bytes, .. } = self;
+            let reserving =
+                self.large_messages.reserve_while_receiving(length, body, buffer, held_bytes);
+            // Boxed, because it is rare and would enlarge every stream's future.
+            self.budget = Some(Box::pin(reserving).await?);
             self.stall_deadline = Some(Instant::now() + limits::RECEIVE_STALL);
         }
         self.large_messages.release(&mut self.body, std::mem::take(&mut self.held_bytes));
@@ -189,7 +196,7 @@ impl<'a> Requests<'a> {
         if let Some(deadline) = &mut self.stall_deadline {
             *deadline = Instant::now() + limits::RECEIVE_STALL;
         }
-        chunk.transpose().map_err(|error| Status::new(Code::Cancelled, error.to_string()))
+        chunk.transpose().map_err(call::cancelled)
     }
 
     fn release(&mut self, bytes: usize) {

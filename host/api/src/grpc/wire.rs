@@ -221,6 +221,15 @@ impl Frame {
         Frame::new(header.bytes(), |out| header.put(out), body)
     }
 
+    /// Frames a header followed by `start`, which is copied, and by `rest`.
+    pub(crate) fn in_parts(header: &ResponseHeader, start: &[u8], rest: &Bytes) -> Frame {
+        let write = |out: &mut BytesMut| {
+            header.put(out);
+            out.put_slice(start);
+        };
+        Frame::new(header.bytes() + start.len(), write, rest)
+    }
+
     /// Frames a header followed by `rest_bytes` written by `write_rest`.
     pub(crate) fn written(
         header: &ResponseHeader,

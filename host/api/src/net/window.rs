@@ -7,6 +7,7 @@
 //! Invariants:
 //! - A connection's window exceeds `CONNECTION_WINDOW_BYTES` only while it holds a permit. HTTP/2
 //!   cannot revoke a window, so the permit is held until the connection closes.
+//! - The bytes of requests that wait for the memory budget come on top of that window.
 //! - A call's window is at most half of its connection's, so one call that is not being read does
 //!   not block the others.
 
@@ -26,11 +27,37 @@ pub(crate) struct Windows {
     permits: Option<Arc<Semaphore>>,
     permit: Option<OwnedSemaphorePermit>,
     call_bytes: u32,
+    /// The latest value of `add_waiting`.
+    waiting_bytes: usize,
 }
 
 impl Windows {
     pub(crate) fn new(permits: Option<Arc<Semaphore>>) -> Windows {
-        Windows { permits, permit: None, call_bytes: limits::CALL_WINDOW_BYTES }
+        Windows { permits, permit: None, call_bytes: limits::CALL_WINDOW_BYTES, waiting_bytes: 0 }
+    }
+
+    /// Makes up for the `bytes` that this connection's requests hold while they wait for the memory budget.
+    pub(crate) fn add_waiting(
+        &mut self,
+        connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
+        bytes: usize,
+    ) {
+        if std::mem::replace(&mut self.waiting_bytes, bytes) != bytes {
+            connection.set_target_window_size(self.target_bytes());
+        }
+    }
+
+    /// The connection's window for its own use.
+    fn own_bytes(&self) -> u32 {
+        match self.permit {
+            Some(_) => limits::WIDE_CONNECTION_WINDOW_BYTES,
+            None => limits::CONNECTION_WINDOW_BYTES,
+        }
+    }
+
+    fn target_bytes(&self) -> u32 {
+        // HTTP/2 allows no larger window.
+        (self.own_bytes() as usize + self.waiting_bytes).min(i32::MAX as usize) as u32
     }
 
     /// Widens the windows as far as the limits allow. Call it while a large request arrives.
@@ -45,12 +72,9 @@ impl Windows {
             && may_take_permit()
         {
             self.permit = Some(permit);
-            connection.set_target_window_size(limits::WIDE_CONNECTION_WINDOW_BYTES);
+            connection.set_target_window_size(self.target_bytes());
         }
-        let call_bytes = match self.permit {
-            Some(_) => limits::WIDE_CONNECTION_WINDOW_BYTES / 2,
-            None => limits::CONNECTION_WINDOW_BYTES / 2,
-        };
+        let call_bytes = self.own_bytes() / 2;
         if call_bytes == self.call_bytes {
             return;
         }

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use instar_apply::WatchEvent;
 use instar_metrics::metrics;
 use instar_node::scheduler::with_claim;
@@ -14,13 +15,13 @@ use instar_node::watch::{StoredEvents, StoredPart, WatchStream};
 use instar_runtime::{Claim, Shortage};
 
 use super::rights::WatcherRights;
-use super::{Changes, FRAGMENT, PreviousValues, WATCH_ID, check_service};
+use super::{Changes, EVENTS, FRAGMENT, PreviousValues, WATCH_ID, check_service};
 use crate::backend::WatchBackend;
 use crate::context::Service;
 use crate::grpc::call::Disconnected;
 use crate::grpc::status::{Code, Status};
 use crate::grpc::streaming::Responses;
-use crate::grpc::wire::{Frame, number_bytes, put_number};
+use crate::grpc::wire::{Frame, ResponseHeader, number_bytes, put_number, put_prefix};
 
 const TOO_LARGE: &str = "instar: the events of one revision do not fit in this member's memory; read the \
                          keys again, and watch with fragments or without previous values";
@@ -68,8 +69,51 @@ enum Stop {
 /// A response without its header.
 struct Built {
     body: Vec<u8>,
+    /// The response's only event, which follows `body`. It is not copied, so that all watchers of a large value
+    /// share its memory. `None` if `body` is the whole response.
+    shared_event: Option<Bytes>,
     events: u64,
     last_event: Option<Arc<WatchEvent>>,
+}
+
+impl Built {
+    fn bytes(&self) -> usize {
+        self.body.len() + self.shared_event.as_ref().map_or(0, Bytes::len)
+    }
+
+    /// The whole response so far, to append to.
+    fn whole_body(&mut self) -> &mut Vec<u8> {
+        if let Some(event) = self.shared_event.take() {
+            self.body.extend_from_slice(&event);
+        }
+        &mut self.body
+    }
+
+    /// Adds the first event of `change`. Returns false if the claim cannot grow by its size.
+    fn add(&mut self, change: Changes<'_>, claim: &Claim) -> bool {
+        if self.events == 0 && change.previous(0).is_none() {
+            if !claim.take(change.bytes(0)) {
+                return false;
+            }
+            put_prefix(&mut self.body, EVENTS, change.content_bytes(0));
+            self.shared_event = Some(change.events[0].encoded.clone());
+        } else {
+            if !claim.take_for(self.whole_body(), change.bytes(0)) {
+                return false;
+            }
+            change.put(0, &mut self.body);
+        }
+        self.events += 1;
+        self.last_event = Some(change.events[0].clone());
+        true
+    }
+
+    fn into_frame(self, header: &ResponseHeader, claim: Arc<Claim>) -> Frame {
+        match self.shared_event {
+            Some(event) => Frame::in_parts(header, &self.body, &with_claim(event, claim)),
+            None => Frame::response(header, &with_claim(self.body.into(), claim)),
+        }
+    }
 }
 
 pub(super) struct LargeMessage<'a, C> {
@@ -119,9 +163,9 @@ impl<C: WatchBackend> LargeMessage<'_, C> {
                 break;
             }
             metrics().watches.events.inc_by(built.events);
-            last_event = built.last_event;
+            last_event.clone_from(&built.last_event);
             let header = self.service.header(self.revision as u64);
-            responses.send(Frame::response(&header, &with_claim(built.body.into(), claim))).await?;
+            responses.send(built.into_frame(&header, claim)).await?;
         }
         Ok(Ok(last_event))
     }
@@ -157,7 +201,7 @@ impl<C: WatchBackend> LargeMessage<'_, C> {
         claim: &Claim,
     ) -> Result<Built, Stop> {
         let backend = &*self.service.backend;
-        let mut built = Built { body: Vec::new(), events: 0, last_event: None };
+        let mut built = Built { body: Vec::new(), shared_event: None, events: 0, last_event: None };
         put_number(&mut built.body, WATCH_ID, self.id as u64);
         let overhead =
             self.service.header(self.revision as u64).bytes() + number_bytes(FRAGMENT, 1);
@@ -169,19 +213,18 @@ impl<C: WatchBackend> LargeMessage<'_, C> {
             };
             let change = Changes { events: std::slice::from_ref(&event), previous: &[previous] };
             if let Some(last) = &built.last_event
-                && overhead + built.body.len() + change.bytes(0) >= self.service.max_message_bytes()
+                && overhead + built.bytes() + change.bytes(0) >= self.service.max_message_bytes()
                 && (self.fragment || last.revision != event.revision)
             {
-                put_number(&mut built.body, FRAGMENT, self.fragment.into());
+                if self.fragment {
+                    put_number(built.whole_body(), FRAGMENT, 1);
+                }
                 break;
             }
-            if !claim.take_for(&mut built.body, change.bytes(0)) {
+            if !built.add(change, claim) {
                 return Err(Stop::Short(event.revision));
             }
-            change.put(0, &mut built.body);
             source.at += 1;
-            built.events += 1;
-            built.last_event = Some(event);
         }
         check_service(self.service).map_err(Stop::Failed)?;
         Ok(built)
