@@ -356,11 +356,7 @@ async fn serve_http2<C: Backend>(
                 }
                 Interruption::LargeRequest => {
                     large_request.set(backlog.large_request.notified());
-                    windows.add_waiting(&mut connection, backlog.waiting_bytes.load(Ordering::Relaxed));
-                    // A wider window would only let more of the waiting requests arrive.
-                    if !service.large_messages.has_waiting_messages() {
-                        windows.widen(&mut connection, || socket.may_widen(service.clients.has_tenants()));
-                    }
+                    adjust_windows(&service, socket, &backlog, &mut windows, &mut connection);
                 }
                 Interruption::Stopping => {
                     shutdown.begin();
@@ -371,6 +367,20 @@ async fn serve_http2<C: Backend>(
                 }
             },
         }
+    }
+}
+
+fn adjust_windows<C: Backend>(
+    service: &Service<C>,
+    socket: &ClientConnection,
+    backlog: &SendBacklog,
+    windows: &mut Windows,
+    connection: &mut h2::server::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
+) {
+    windows.add_waiting(connection, backlog.waiting_bytes.load(Ordering::Relaxed));
+    // A wider window would only let more of the waiting requests arrive.
+    if !service.large_messages.has_waiting_messages() {
+        windows.widen(connection, || socket.may_widen(service.clients.has_tenants()));
     }
 }
 

@@ -94,6 +94,9 @@ pub const CLAIM_FREE_BYTES: usize = 512 << 10;
 pub const CLAIM_STEP_BYTES: usize = 1 << 20;
 /// From this size on, the buffer of a response gets the address space for the largest response.
 pub const RESERVED_BUFFER_BYTES: usize = 16 << 20;
+/// That size is at most the memory for responses divided by this. A growing buffer leaves about twice its size
+/// with the allocator, which no claim counts.
+pub const RESERVED_BUFFER_DIVISOR: usize = 64;
 /// Batches that an instance applies before it is replaced.
 pub const APPLIED_BATCHES: u32 = 1_000;
 /// Functions in a component. Compiling takes a few kilobytes for each, and a component could hold

@@ -13,7 +13,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::limits::{CLAIM_FREE_BYTES, CLAIM_STEP_BYTES, RESERVED_BUFFER_BYTES};
+use crate::limits::{
+    CLAIM_FREE_BYTES, CLAIM_STEP_BYTES, RESERVED_BUFFER_BYTES, RESERVED_BUFFER_DIVISOR,
+};
 
 #[derive(Debug)]
 pub struct ResponseMemory {
@@ -134,7 +136,9 @@ impl Claim {
         }
         // A buffer that grows is copied, and so takes twice its size for a moment. Pages that are never
         // written take no memory. Without the address space for them, the buffer grows as usual.
-        if buffer.len() + bytes > buffer.capacity().max(RESERVED_BUFFER_BYTES) {
+        let reserved_from =
+            RESERVED_BUFFER_BYTES.min(self.memory.shared_bytes / RESERVED_BUFFER_DIVISOR);
+        if buffer.len() + bytes > buffer.capacity().max(reserved_from) {
             buffer.try_reserve_exact(self.memory.largest_bytes - buffer.len()).unwrap_or_default();
         }
         true

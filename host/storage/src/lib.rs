@@ -59,7 +59,7 @@ pub use file::{Backend, FileOpener, files, in_memory, unsynced_files};
 pub use log::{Log, LogBatch, LogReader, LogState};
 pub use log_link::has_earlier_log;
 pub use offline::{OfflineError, OfflineState};
-pub use private::{create_private, create_private_directory, tighten_all};
+pub use private::{create_private, create_private_directory, create_unnamed, tighten_all};
 pub use replaced::{has_unreported_writes, keep_replaced, replace_log, set_unreported_writes};
 pub use restore::builder::{RestoreBuilder, create_data_dir};
 pub use restore::converted::{ConvertedRows, create_converted_dir};

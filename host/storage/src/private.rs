@@ -19,6 +19,16 @@ pub fn create_private(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
+/// A temporary file without a name, with mode 0600. Only this user's processes can reach such a file whatever its
+/// mode, so a volume that has no modes is no error.
+pub fn create_unnamed(directory: &Path) -> io::Result<File> {
+    let file = tempfile::tempfile_in(directory)?;
+    if let Err(error) = file.set_permissions(Permissions::from_mode(FILE_MODE)) {
+        instar_config::logging::debug!(%error, "cannot set the mode of a temporary file");
+    }
+    Ok(file)
+}
+
 /// Like `fs::create_dir_all`, with mode 0700.
 pub fn create_private_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)

@@ -145,7 +145,7 @@ async fn follow(
 
 fn cancel_reason(response: &pb::WatchResponse) -> String {
     match response.cancel_reason.as_str() {
-        _ if response.compact_revision != 0 => {
+        "" if response.compact_revision != 0 => {
             "etcdserver: mvcc: required revision has been compacted".into()
         }
         "" => "etcdserver: mvcc: required revision is a future revision".into(),

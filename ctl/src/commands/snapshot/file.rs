@@ -47,7 +47,7 @@ pub fn decrypted(
         let why = go::io_error(&error);
         Failure::error(format!("cannot decrypt {path} into {}: {why}", directory.display()))
     };
-    let mut file = tempfile::tempfile_in(directory).map_err(unwritable)?;
+    let mut file = instar_storage::create_unnamed(directory).map_err(unwritable)?;
     match io::copy(&mut reader, &mut file) {
         Ok(_) => file.rewind()?,
         // Errors of age have no code of the operating system.

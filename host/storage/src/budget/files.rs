@@ -23,6 +23,7 @@ use super::{DiskBudget, Work, signed};
 use crate::FileOpener;
 use crate::file::Backend;
 use crate::file::STATE_FILE;
+use crate::private::create_unnamed;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The space that is released in addition to the size of a write, for file system metadata and the next
@@ -199,7 +200,7 @@ pub struct ScratchFile {
 
 impl ScratchFile {
     pub fn create(directory: &Path, budget: &DiskBudget) -> io::Result<Self> {
-        Ok(Self { file: tempfile::tempfile_in(directory)?, length: 0, budget: budget.clone() })
+        Ok(Self { file: create_unnamed(directory)?, length: 0, budget: budget.clone() })
     }
 
     pub fn length(&self) -> u64 {

@@ -76,6 +76,15 @@ struct Built {
     last_event: Option<Arc<WatchEvent>>,
 }
 
+/// Lends the encoding of an event to `Bytes`.
+struct Encoded(Arc<WatchEvent>);
+
+impl AsRef<[u8]> for Encoded {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.encoded
+    }
+}
+
 impl Built {
     fn bytes(&self) -> usize {
         self.body.len() + self.shared_event.as_ref().map_or(0, Bytes::len)
@@ -96,7 +105,7 @@ impl Built {
                 return false;
             }
             put_prefix(&mut self.body, EVENTS, change.content_bytes(0));
-            self.shared_event = Some(change.events[0].encoded.clone());
+            self.shared_event = Some(Bytes::from_owner(Encoded(change.events[0].clone())));
         } else {
             if !claim.take_for(self.whole_body(), change.bytes(0)) {
                 return false;
