@@ -378,10 +378,8 @@ fn adjust_windows<C: Backend>(
     connection: &mut h2::server::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
 ) {
     windows.add_waiting(connection, backlog.waiting_bytes.load(Ordering::Relaxed));
-    // A wider window would only let more of the waiting requests arrive.
-    if !service.large_messages.has_waiting_messages() {
-        windows.widen(connection, || socket.may_widen(service.clients.has_tenants()));
-    }
+    let may_take_permit = || socket.may_widen(service.clients.has_tenants());
+    windows.widen(connection, service.large_messages.call_window_bytes(), may_take_permit);
 }
 
 fn with_name<B>(mut request: Request<B>, certificate_name: &Option<CertificateName>) -> Request<B> {

@@ -99,6 +99,9 @@ pub const MESSAGE_RESERVE_DIVISOR: usize = 4;
 /// The bytes that may have arrived of messages which wait for that budget, as a multiple of the budget. Unlike
 /// a message that is being served, these bytes exist only once.
 pub const WAITING_MESSAGES_FACTOR: usize = 4;
+/// A call's window stays so small that at least this many messages can wait. More than the initial window
+/// would only make a large request of a distant client faster.
+pub const MIN_WAITING_MESSAGES: usize = 256;
 /// The most that a state machine's estimate adds to the size of a write.
 pub const WRITE_WORK_BYTES: u64 = 64 << 20;
 

@@ -136,12 +136,15 @@ impl Claim {
         }
         // A buffer that grows is copied, and so takes twice its size for a moment. Pages that are never
         // written take no memory. Without the address space for them, the buffer grows as usual.
-        let reserved_from =
-            RESERVED_BUFFER_BYTES.min(self.memory.shared_bytes / RESERVED_BUFFER_DIVISOR);
-        if buffer.len() + bytes > buffer.capacity().max(reserved_from) {
+        if buffer.len() + bytes > buffer.capacity().max(self.growing_buffer_bytes()) {
             buffer.try_reserve_exact(self.memory.largest_bytes - buffer.len()).unwrap_or_default();
         }
         true
+    }
+
+    /// The size up to which the buffer of a response may grow by being copied.
+    pub(crate) fn growing_buffer_bytes(&self) -> usize {
+        RESERVED_BUFFER_BYTES.min(self.memory.shared_bytes / RESERVED_BUFFER_DIVISOR)
     }
 
     pub(crate) fn used_bytes(&self) -> usize {

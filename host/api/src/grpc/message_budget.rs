@@ -54,8 +54,9 @@ impl MessageBudget {
         Self { shared, reserve, reserve_kib, turns, waiting_bytes, max_waiting_bytes }
     }
 
-    pub(crate) fn has_waiting_messages(&self) -> bool {
-        self.waiting_bytes.load(Ordering::Relaxed) > 0
+    /// The widest window that a call may have.
+    pub(crate) fn call_window_bytes(&self) -> usize {
+        self.max_waiting_bytes / limits::MIN_WAITING_MESSAGES
     }
 
     pub(crate) fn begin_waiting<'a>(&'a self, connection: &'a SendBacklog) -> Waiting<'a> {
@@ -179,7 +180,7 @@ mod tests {
         assert_eq!(second.raise_to(window), Ok(()));
         assert_eq!(second.raise_to(window + 1), Err(too_many()));
         drop((first, second));
-        assert!(!budget.has_waiting_messages());
+        assert_eq!(budget.waiting_bytes.into_inner(), 0);
         assert_eq!(heavy.waiting_bytes.into_inner(), 0);
     }
 }

@@ -64,6 +64,7 @@ impl Windows {
     pub(crate) fn widen(
         &mut self,
         connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
+        max_call_bytes: usize,
         may_take_permit: impl FnOnce() -> bool,
     ) {
         let Some(permits) = &self.permits else { return };
@@ -74,8 +75,8 @@ impl Windows {
             self.permit = Some(permit);
             connection.set_target_window_size(self.target_bytes());
         }
-        let call_bytes = self.own_bytes() / 2;
-        if call_bytes == self.call_bytes {
+        let call_bytes = max_call_bytes.min(self.own_bytes() as usize / 2) as u32;
+        if call_bytes <= self.call_bytes {
             return;
         }
         match connection.set_initial_window_size(call_bytes) {

@@ -482,7 +482,7 @@ fn append_rows(
                 put_varint(answer, value.len() as u64);
                 answer.extend_from_slice(value);
                 rows += 1;
-                reserve_for_rows(answer, before, rows, keys.len() / key_length);
+                reserve_for_rows(host, answer, before, rows, keys.len() / key_length);
             }
             if exceeded.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
@@ -506,11 +506,19 @@ fn make_room(host: &HostState, answer: &mut Vec<u8>, bytes: usize) -> Result<(),
 
 /// Reserves room for the rest of `rows`, once the first ones, which start at `start`, show their
 /// size. Growing by doubling would copy a page of a list once more.
-fn reserve_for_rows(answer: &mut Vec<u8>, start: usize, appended_rows: usize, rows: usize) {
+fn reserve_for_rows(
+    host: &HostState,
+    answer: &mut Vec<u8>,
+    start: usize,
+    appended_rows: usize,
+    rows: usize,
+) {
     const SAMPLE_ROWS: usize = 32;
     if appended_rows == SAMPLE_ROWS {
         let expected = ((answer.len() - start) / SAMPLE_ROWS).saturating_mul(rows - SAMPLE_ROWS);
-        let room = RESERVED_BUFFER_BYTES.saturating_sub(answer.len());
+        let claim = host.call.claim.as_ref();
+        let largest = claim.map_or(RESERVED_BUFFER_BYTES, |claim| claim.growing_buffer_bytes());
+        let room = largest.saturating_sub(answer.len());
         answer.reserve(expected.saturating_add(expected / 4).min(room));
     }
 }
