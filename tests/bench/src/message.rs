@@ -44,8 +44,7 @@ pub fn operation(request: request_op::Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// The transaction that a Kubernetes API server sends for a create (`mod_revision` 0) or an update:
-/// put the key if its mod revision matches, otherwise get it.
+/// Puts the key if its mod revision matches (0 for a create), and otherwise gets it.
 pub fn guarded(put: pb::PutRequest, mod_revision: i64) -> pb::TxnRequest {
     let guard = pb::Compare {
         result: compare::CompareResult::Equal.into(),

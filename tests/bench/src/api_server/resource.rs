@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use proto::etcdserverpb::{self as pb, request_op};
+use proto::mvccpb::KeyValue;
 
 use super::calls::Listing;
 use super::objects::{Objects, stamp_of};
 use crate::generator::{RETRY_DELAY, closed_loop};
 use crate::grpc::{self, Api, Endpoint, Rejected};
-use crate::message::{conflict, guarded, operation, put};
+use crate::message::{get, guarded, operation, put};
 use crate::meter::{Failures, now_ns};
 
 /// The requests in flight in a closed-loop phase.
@@ -51,6 +52,13 @@ impl Tally {
     }
 }
 
+/// The result of one conditional write.
+enum Attempt {
+    Written(i64),
+    /// The comparison failed. This is the current object, if it exists.
+    Conflict(Option<KeyValue>),
+}
+
 pub struct Resource {
     pub objects: Objects,
     /// Each object's mod revision, or 0 if it does not exist.
@@ -63,6 +71,7 @@ pub struct Resource {
     replaced: RefCell<HashSet<usize>>,
     /// The revisions of all acknowledged writes.
     pub written: Cell<Tally>,
+    pub last_revision: Cell<i64>,
     /// The key and value bytes of all acknowledged writes, and of the objects that exist.
     pub put_bytes: Cell<u64>,
     pub live_bytes: Cell<u64>,
@@ -79,6 +88,7 @@ impl Resource {
             grants_leases: Cell::default(),
             replaced: RefCell::default(),
             written: Cell::default(),
+            last_revision: Cell::default(),
             put_bytes: Cell::default(),
             live_bytes: Cell::default(),
             failures: RefCell::default(),
@@ -127,16 +137,16 @@ impl Resource {
         .await
     }
 
-    /// Creates or updates an object: `if mod_revision = r then put else get`, until it succeeds.
+    /// Creates or updates an object: `if mod_revision = r then put`, until it succeeds.
     pub async fn write(&self, api: &Api, number: usize, stamp: u64) -> Result<()> {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         let mut expected = self.revisions.borrow().get(number).copied().unwrap_or(0);
         let revision = loop {
             match self.try_write(api, number, stamp, expected).await {
-                Ok(done) if done.succeeded => break done.header.unwrap_or_default().revision,
-                Ok(failed) => {
+                Ok(Attempt::Written(revision)) => break revision,
+                Ok(Attempt::Conflict(row)) => {
                     let lost = || format!("{:?} lost revision {expected}", self.key(number));
-                    let row = conflict(failed).with_context(lost)?;
+                    let row = row.with_context(lost)?;
                     // An attempt that returned an error was applied after all.
                     if stamp_of(&row.value) == Some(stamp) {
                         break row.mod_revision;
@@ -161,13 +171,19 @@ impl Resource {
         number: usize,
         stamp: u64,
         expected: i64,
-    ) -> Result<pb::TxnResponse> {
+    ) -> Result<Attempt> {
         let mut put = self.put_request(number, stamp);
         if self.grants_leases.get() {
             let grant = pb::LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 };
             put.lease = api.call::<pb::LeaseGrantResponse>(grpc::LEASE_GRANT, &grant).await?.id;
         }
-        api.call(grpc::TXN, &guarded(put, expected)).await
+        let request = pb::TxnRequest { failure: Vec::new(), ..guarded(put, expected) };
+        let response: pb::TxnResponse = api.call(grpc::TXN, &request).await?;
+        if response.succeeded {
+            return Ok(Attempt::Written(response.header.unwrap_or_default().revision));
+        }
+        // An API server finds the current object in its watch cache, which the benchmark does not keep.
+        Ok(Attempt::Conflict(api.range(&get(self.key(number))).await?.kvs.pop()))
     }
 
     /// Deletes an object that has no write in flight, and creates it again under another name.
@@ -177,6 +193,7 @@ impl Resource {
         let delete = pb::DeleteRangeRequest { key: key.clone(), ..Default::default() };
         let request = pb::TxnRequest {
             success: vec![operation(request_op::Request::RequestDeleteRange(delete))],
+            failure: Vec::new(),
             ..guarded(put(key, ""), expected)
         };
         let done: pb::TxnResponse = api.call(grpc::TXN, &request).await?;
@@ -233,6 +250,7 @@ impl Resource {
         revisions[number] = revisions[number].max(revision);
         self.put_bytes.set(self.put_bytes.get() + bytes);
         self.written.set(self.written.get().with(revision));
+        self.last_revision.set(self.last_revision.get().max(revision));
     }
 }
 

@@ -7,21 +7,21 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use proto::mvccpb::event::EventType;
-use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::objects::stamp_of;
 use super::resource::{Resource, Tally};
 use crate::grpc::{Api, Stream, framed};
-use crate::message::{open_watch, prefix_range};
+use crate::message::{get, open_watch, prefix_range};
 use crate::meter::Histogram;
 
-/// How often an API server repeats a progress request while a read waits for it.
+/// The least time between two progress requests of one watch. All GETs that wait share them.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// How long after the last write a watcher may take to receive it.
+/// How long a watcher may take to reach a revision.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Watcher {
@@ -31,7 +31,8 @@ pub struct Watcher {
     received: Cell<Tally>,
     /// The revision up to which all events have arrived.
     revision: watch::Sender<i64>,
-    progress_wanted: Notify,
+    /// The highest revision that a GET has waited for.
+    wanted: watch::Sender<i64>,
 }
 
 impl Watcher {
@@ -57,7 +58,7 @@ impl Watcher {
             has_prev_kv,
             received: resource.written.clone(),
             revision: watch::Sender::new(revision),
-            progress_wanted: Notify::new(),
+            wanted: watch::Sender::new(0),
         };
         Ok((Rc::new(watcher), stream))
     }
@@ -66,14 +67,29 @@ impl Watcher {
     pub async fn run(&self, mut stream: Stream, delays: &RefCell<Histogram>) -> Result<()> {
         let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
         let progress = framed(&pb::WatchRequest { request_union });
+        let mut allowed_at = Instant::now();
         loop {
             tokio::select! {
                 message = stream.next() => {
                     self.accept(&message?, &mut delays.borrow_mut())?;
                 }
-                () = self.progress_wanted.notified() => stream.send(progress.clone())?,
+                due = self.progress_due(allowed_at) => {
+                    due?;
+                    stream.send(progress.clone())?;
+                    allowed_at = Instant::now() + PROGRESS_INTERVAL;
+                }
             }
         }
+    }
+
+    /// Returns when a GET waits for this watcher, but not before `allowed_at`.
+    async fn progress_due(&self, allowed_at: Instant) -> Result<()> {
+        let reached = *self.revision.borrow();
+        self.wanted.subscribe().wait_for(|&wanted| wanted > reached).await?;
+        if allowed_at > Instant::now() {
+            sleep_until(allowed_at).await;
+        }
+        Ok(())
     }
 
     fn accept(&self, response: &pb::WatchResponse, delays: &mut Histogram) -> Result<()> {
@@ -108,15 +124,26 @@ impl Watcher {
         Ok(())
     }
 
-    /// Requests progress until the watcher has reached `revision`, as a consistent read from an API
-    /// server's cache does.
-    pub async fn reach(&self, revision: i64) {
+    /// The first half of a GET: a linearizable read of a key that does not exist.
+    pub async fn read_revision(&self, api: &Api) -> Result<i64> {
+        let (prefix, least) = (self.resource.objects.prefix, self.resource.last_revision.get());
+        let response = api.range(&get(prefix.into())).await?;
+        let revision = response.header.unwrap_or_default().revision;
+        ensure!(
+            response.count == 0 && revision >= least,
+            "a read of {prefix} found {} keys at revision {revision}, after a write at {least}",
+            response.count
+        );
+        Ok(revision)
+    }
+
+    /// The second half of a GET: requests progress until the watcher has reached `revision`.
+    pub async fn reach(&self, revision: i64) -> Result<()> {
+        self.wanted.send_modify(|wanted| *wanted = revision.max(*wanted));
         let mut changes = self.revision.subscribe();
-        while *self.revision.borrow() < revision {
-            self.progress_wanted.notify_one();
-            // After a timeout, the loop asks again.
-            drop(timeout(PROGRESS_INTERVAL, changes.wait_for(|&at| at >= revision)).await);
-        }
+        let reached = timeout(DELIVERY_TIMEOUT, changes.wait_for(|&at| at >= revision)).await;
+        reached.map_err(|_| self.error(&format!("did not reach revision {revision}")))??;
+        Ok(())
     }
 
     /// Waits for the events of all acknowledged writes. No write may be in flight.
@@ -152,7 +179,7 @@ mod tests {
             has_prev_kv: true,
             received: Cell::default(),
             revision: watch::Sender::new(1),
-            progress_wanted: Notify::new(),
+            wanted: watch::Sender::new(0),
         };
         let accepts = |response| watcher.accept(&response, &mut Histogram::default()).is_ok();
         let put = |mod_revision, version| {

@@ -1,4 +1,4 @@
-//! The `kubernetes` workloads: the traffic of a control plane, with a rollout, a backup and the
+//! The `kubernetes` workloads: the traffic of a Kubernetes 1.38 control plane, with a rollout, a backup and the
 //! replacement of a member while it goes on.
 
 use std::rc::Rc;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use crate::api_server::calls::Listing;
 use crate::api_server::objects::{Content, Objects};
 use crate::api_server::resource::{CLIENTS, Leases, Resource, scattered};
-use crate::api_server::traffic::{Flow, Traffic};
+use crate::api_server::traffic::{Flow, Traffic, Watches};
 use crate::cluster::Cluster;
 use crate::figure;
 use crate::generator::{closed_loop, in_background};
@@ -22,7 +22,8 @@ const MIX_NODES: f64 = 25_000.0;
 /// `--quick` divides the number of objects by this, and keeps the rates.
 const QUICK_DIVISOR: usize = 50;
 const STEADY_TIME: Duration = Duration::from_secs(20);
-const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// An assumption, because the rate of GETs depends on the controllers that a cluster runs.
+const GETS_PER_S_PER_100_NODES: usize = 6;
 /// The measured cycles of `history-cycles`, and the seconds of writes in each.
 const CYCLES: usize = 3;
 const CYCLE_S: f64 = 300.0;
@@ -46,7 +47,6 @@ const fn kind(prefix: &'static str, value_bytes: usize, per_node: f64, writes_pe
     Kind { prefix, value_bytes, per_node, writes_per_s, is_event: false }
 }
 
-/// Pods come first, because revision probes wait for the first resource's watch.
 const KINDS: [Kind; 4] = [
     kind("/registry/pods/", 9_600, 30.0, 42.0),
     // By default a kubelet reports its status every five minutes, and renews its lease every 10 s.
@@ -82,9 +82,8 @@ pub async fn run(
         api.compact(api.revision().await? - 1).await?;
         tokio::time::sleep(config.flush_time).await;
     }
-    let may_skip = cluster.is_host_busy;
-    let traffic =
-        Traffic { flows, watches: &[true, false], probe_interval: Some(PROBE_INTERVAL), may_skip };
+    let watches = Watches::ForGets(GETS_PER_S_PER_100_NODES * nodes / 100);
+    let traffic = Traffic { flows, watches, may_skip: cluster.is_host_busy };
     tokio::time::sleep(config.warm_up).await;
     cluster.wait_until_ready().await?;
 
@@ -199,7 +198,12 @@ async fn steady(cluster: &Cluster, traffic: &Traffic, time: Duration) -> Result<
     sample.add("write p99.9, ms", writes.quantile_ms(0.999));
     sample.add(figure::EVENT_P50, events.quantile_ms(0.5));
     sample.add("put to event p99, ms", events.quantile_ms(0.99));
-    sample.add("probe and progress p99, ms", latencies.probes.take().quantile_ms(0.99));
+    let (reads, gets) = (latencies.revision_reads.take(), latencies.gets.take());
+    sample.add("GETs per s", cost.per_s(gets.count()));
+    sample.add("GET p50, ms", gets.quantile_ms(0.5));
+    sample.add("GET p99, ms", gets.quantile_ms(0.99));
+    sample.add("GET's read of the revision p50, ms", reads.quantile_ms(0.5));
+    sample.add("GET's read of the revision p99, ms", reads.quantile_ms(0.99));
     sample.add("list in pages, ms", ms(paged));
     sample.add(figure::STREAMED_LIST, ms(streamed));
     sample

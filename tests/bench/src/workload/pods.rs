@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::api_server::objects::{Content, Objects};
 use crate::api_server::resource::Resource;
-use crate::api_server::traffic::{Flow, Traffic};
+use crate::api_server::traffic::{Flow, Traffic, Watches};
 use crate::cluster::Cluster;
 use crate::figure;
 use crate::generator::in_background;
@@ -97,7 +97,7 @@ async fn list(cluster: &Cluster, pods: &Resource, keys: usize) -> Result<f64> {
 
 async fn update(cluster: &Cluster, flows: Vec<Flow>, time: Duration) -> Result<Sample> {
     let may_skip = cluster.is_host_busy;
-    let traffic = Traffic { flows, watches: &[true], probe_interval: None, may_skip };
+    let traffic = Traffic { flows, watches: Watches::WithPrevKv, may_skip };
     let rounds = LEAST_COMPACTIONS.max(time.div_duration_f64(COMPACTION_INTERVAL) as u32);
     let api = cluster.connect().await?;
     let (disk, put_before) = (DiskMeter::start(cluster)?, traffic.put_bytes());

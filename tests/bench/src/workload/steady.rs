@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::api_server::objects::{Content, Objects};
 use crate::api_server::resource::Resource;
-use crate::api_server::traffic::Traffic;
+use crate::api_server::traffic::{Traffic, Watches};
 use crate::cluster::Cluster;
 use crate::meter::{Meter, Sample, ms};
 use crate::options::Config;
@@ -38,7 +38,8 @@ pub async fn run(cluster: &mut Cluster, config: &Config) -> Result<Sample> {
     wait().await?;
     let (idle, after_idle) = (meter.cost(&pids)?, counts()?);
 
-    let traffic = Traffic { watches: &[true], ..Traffic::updates(cluster, &pods, UPDATES_PER_S) };
+    let watches = Watches::WithPrevKv;
+    let traffic = Traffic { watches, ..Traffic::updates(cluster, &pods, UPDATES_PER_S) };
     let meter = Meter::start(&pids)?;
     let ((), latencies) = traffic.during(&cluster.members(), wait()).await?;
     let (cost, writes) = (meter.cost(&pids)?, latencies.writes.take());
@@ -55,10 +56,8 @@ pub async fn run(cluster: &mut Cluster, config: &Config) -> Result<Sample> {
     sample.add("idle: wake-ups per s", idle.per_s(wake_ups));
     sample.add("idle: TCP segments per s", idle.per_s(segments));
 
-    let (members, slow) = (
-        cluster.members(),
-        Traffic { watches: &[true], ..Traffic::updates(cluster, &pods, TRACED_PER_S) },
-    );
+    let (members, slow) =
+        (cluster.members(), Traffic { watches, ..Traffic::updates(cluster, &pods, TRACED_PER_S) });
     let (((), traced), calls) = usage::system_calls(&pids, slow.during(&members, wait())).await?;
     if let Some(calls) = calls {
         sample.add("system calls per update", calls as f64 / traced.writes.take().count() as f64);
