@@ -9,11 +9,15 @@ use bytes::Bytes;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::instar::v1::{CallModuleRequest, CallModuleResponse};
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
 
 use super::THOUSAND;
+use crate::api_server::resource::CLIENTS;
 use crate::cluster::Cluster;
-use crate::generator::{Client, Group, Load, RETRY_DELAY};
-use crate::grpc::{self, Endpoint, Method, framed};
+use crate::generator::{Client, Group, Load, RETRY_DELAY, closed_loop};
+use crate::grpc::{self, Api, Endpoint, Method, framed};
 use crate::message::{self, KEY_PREFIX, VALUE, key};
 use crate::meter::{Sample, now_ns};
 use crate::options::Config;
@@ -69,10 +73,11 @@ pub async fn timed(
     group: Group,
     target: Target,
 ) -> Result<Sample> {
-    if matches!(action, Action::Get { .. } | Action::List) {
+    if matches!(action, Action::Get { .. }) {
         set_up(cluster, Action::Put, DATASET_KEYS).await?;
     }
     if action == Action::List {
+        write_in_random_order(cluster).await?;
         check_listing(&cluster.connect().await?.range(&message::prefix_range(KEY_PREFIX)).await?)?;
     }
     let members = match (target, cluster.follower()) {
@@ -84,6 +89,22 @@ pub async fn timed(
     add_callers(&mut load, &members, group, action).await?;
     let outcome = load.timed(config, |it| &it.calls).await?;
     outcome.sample(&outcome.recorded.calls)
+}
+
+/// Creates the dataset in random order, and then makes as many updates of random keys. Both servers
+/// store rows in the order of their revisions, so keys that were written in order are cheaper to list.
+async fn write_in_random_order(cluster: &Cluster) -> Result<()> {
+    let (mut random, mut numbers) = (SmallRng::seed_from_u64(1), Vec::from_iter(0..DATASET_KEYS));
+    numbers.shuffle(&mut random);
+    numbers.extend((0..DATASET_KEYS).map(|_| random.random_range(0..DATASET_KEYS)));
+    let turns = 0..numbers.len();
+    closed_loop(&cluster.members(), CLIENTS, turns, async move |api: &Api, turn| {
+        let put = message::put(key(numbers[turn]), &VALUE[..]);
+        let response: pb::PutResponse = api.call(grpc::PUT, &put).await?;
+        ensure!(response.header.is_some_and(|it| it.revision > 1), "a put returned no revision");
+        Ok(())
+    })
+    .await
 }
 
 /// Measures a number of calls, and reads the memory when the servers have settled.
@@ -236,7 +257,8 @@ impl Caller {
 /// The measured lists are only counted, so one is checked in full before them.
 fn check_listing(listing: &pb::RangeResponse) -> Result<()> {
     let (keys, count) = (listing.kvs.len() as u64, listing.count as u64);
-    let is_whole = listing.kvs.iter().all(|row| row.value == VALUE[..]);
+    let mut rows = listing.kvs.iter().zip(0..);
+    let is_whole = rows.all(|(row, number)| row.key == key(number) && row.value == VALUE[..]);
     ensure!(
         is_whole && [keys, count] == [DATASET_KEYS; 2],
         "a wrong list: {keys} keys, and the count {count}"

@@ -55,6 +55,8 @@ pub enum Shape {
     Threads,
     Pods(Content),
     Steady,
+    /// The updates per second.
+    Single(usize),
     /// The number of nodes.
     Cycles(usize),
     FullRate,
@@ -137,6 +139,8 @@ pub static WORKLOADS: &[Workload] = {
         on(&[1], "pods-realistic", Pods(Content::Realistic)),
         on(&[1], "pods-random", Pods(Content::Random)),
         on(&[1, 3], "steady", Steady),
+        on(&[3], "single-60", Single(60)),
+        on(&[3], "single-250", Single(250)),
         on(&[1], "history-cycles", Cycles(1_000)),
         on(&[1], "history-full-rate", FullRate),
         on(&[1], "history-compaction", Removal(Bulk::Compaction(500_000))),
@@ -258,6 +262,7 @@ impl Workload {
         use Shape::*;
         matches!(self.shape, Sizes | Start | Delay | NewMember | Scale | Browse | Tools | Ranges)
             || matches!(self.shape, Sites(..) | ReplicaWatchers | Cycles(_) | FullRate | Removal(_))
+            || matches!(self.shape, Single(_))
             || self.has_fault()
             || self.has_tls()
             || self.has_victim()
@@ -334,6 +339,7 @@ impl Workload {
             Threads => threads::run(cluster, config).await,
             Pods(content) => pods::run(cluster, config, content).await,
             Steady => steady::run(cluster, config).await,
+            Single(per_s) => steady::single(cluster, config, per_s).await,
             Cycles(nodes) => kubernetes::cycles(cluster, config, nodes).await,
             FullRate => history::full_rate(cluster, config).await,
             NewMember => history::new_member(cluster, config).await,

@@ -1,6 +1,7 @@
 //! The `pods` workloads: the cost of each thing that an API server does with pods, measured one
 //! after another on the same data. `cold-store` measures updates that leave most pods alone.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -35,15 +36,9 @@ const COLD_TIME: Duration = Duration::from_secs(20);
 pub async fn run(cluster: &mut Cluster, config: &Config, content: Content) -> Result<Sample> {
     let pods = Resource::new(Objects::new("/registry/pods/", 2_000..=9_000, content));
     let (all, disk) = (config.pods, DiskMeter::start(cluster)?);
-    let mut creating = Duration::ZERO;
-    let mut list_us = [0.0; 2];
-    for (count, list_us) in [all.div_ceil(4), all].into_iter().zip(&mut list_us) {
-        let meter = Meter::start(&cluster.pids())?;
-        pods.grow_to(count, &cluster.members()).await?;
-        tokio::time::sleep(config.flush_time).await;
-        creating += meter.cost(&cluster.pids())?.cpu;
-        *list_us = list(cluster, &pods, LISTS * all).await?;
-    }
+    let mut creating = create(cluster, config, &pods, all.div_ceil(4)).await?;
+    let quarter_us = list(cluster, &pods, LISTS * all).await?;
+    creating += create(cluster, config, &pods, all).await?;
     let created_disk = disk.per_byte(cluster, pods.put_bytes.get())?;
     let size = cluster.database_bytes()? as f64 / pods.live_bytes.get() as f64;
 
@@ -52,9 +47,12 @@ pub async fn run(cluster: &mut Cluster, config: &Config, content: Content) -> Re
     sample.add(figure::CREATE_CPU, creating.as_secs_f64() * 1e6 / all as f64);
     sample.add(figure::CREATE_DISK, created_disk);
     sample.add(figure::SIZE, size);
-    sample.add("CPU per listed key, a quarter of the pods, µs", list_us[0]);
-    sample.add(figure::LIST_CPU, list_us[1]);
-    sample.add(figure::LIST_GROWTH, list_us[1] / list_us[0]);
+    // The updates have moved pods out of the order in which they were created.
+    tokio::time::sleep(config.flush_time).await;
+    let all_us = list(cluster, &pods, LISTS * all).await?;
+    sample.add("CPU per listed key, a quarter of the pods, µs", quarter_us);
+    sample.add(figure::LIST_CPU, all_us);
+    sample.add(figure::LIST_GROWTH, all_us / quarter_us);
     let traffic = Traffic::updates(cluster, &pods, UPDATES_PER_S_WHILE_LISTING);
     let (list_us, _) =
         traffic.during(&cluster.members(), list(cluster, &pods, LISTS * all)).await?;
@@ -78,6 +76,19 @@ pub async fn cold_store(cluster: &Cluster, config: &Config) -> Result<Sample> {
     sample.failures.merge(pods.failures.take());
     sample.failures.merge(leases.failures.take());
     Ok(sample)
+}
+
+/// Creates pods until there are `count`. Returns the CPU time.
+async fn create(
+    cluster: &Cluster,
+    config: &Config,
+    pods: &Rc<Resource>,
+    count: usize,
+) -> Result<Duration> {
+    let meter = Meter::start(&cluster.pids())?;
+    pods.grow_to(count, &cluster.members()).await?;
+    tokio::time::sleep(config.flush_time).await;
+    Ok(meter.cost(&cluster.pids())?.cpu)
 }
 
 /// Lists all pods repeatedly, until about `keys` keys have been read. Returns the CPU time per key,

@@ -1,6 +1,7 @@
-//! The `steady` workload: what an idle cluster costs, and what one update costs when it shares its
-//! work with no other.
+//! The `steady` and `single` workloads: what one update costs when it shares its work with no other.
+//! `steady` has watches and TLS, and also measures an idle cluster. `single` has only the updates.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -19,11 +20,35 @@ const UPDATES_PER_S: f64 = 200.0;
 /// The same, for members whose system calls are traced.
 const TRACED_PER_S: f64 = 50.0;
 const PHASE_TIME: Duration = Duration::from_secs(5);
+const SINGLE_TIME: Duration = Duration::from_secs(10);
 
-pub async fn run(cluster: &mut Cluster, config: &Config) -> Result<Sample> {
+async fn create_pods(cluster: &Cluster, config: &Config) -> Result<Rc<Resource>> {
     let pods = Resource::new(Objects::new("/registry/pods/", 2_000..=9_000, Content::Realistic));
     pods.grow_to(PODS, &cluster.members()).await?;
     tokio::time::sleep(config.flush_time).await;
+    Ok(pods)
+}
+
+pub async fn single(cluster: &Cluster, config: &Config, per_s: usize) -> Result<Sample> {
+    let pods = create_pods(cluster, config).await?;
+    let (traffic, meter) =
+        (Traffic::updates(cluster, &pods, per_s as f64), Meter::start(&cluster.pids())?);
+    let wait = async {
+        tokio::time::sleep(config.steady.unwrap_or(SINGLE_TIME)).await;
+        Ok(())
+    };
+    let ((), latencies) = traffic.during(&cluster.members(), wait).await?;
+    let (cost, writes) = (meter.cost(&cluster.pids())?, latencies.writes.take());
+    let mut sample = cost.sample(&writes);
+    sample.add(figure::UPDATE_CPU, cost.cpu_us_per(writes.count()));
+    sample.add(figure::WRITE_P50, writes.quantile_ms(0.5));
+    sample.add("write p99, ms", writes.quantile_ms(0.99));
+    sample.failures.merge(pods.failures.take());
+    Ok(sample)
+}
+
+pub async fn run(cluster: &mut Cluster, config: &Config) -> Result<Sample> {
+    let pods = create_pods(cluster, config).await?;
     let (pids, time) = (cluster.pids(), config.steady.unwrap_or(PHASE_TIME));
 
     let wait = async || {
