@@ -30,6 +30,7 @@ pub const BACKUP_P99: &str = "backup: write p99, ms";
 pub const NEW_MEMBER: &str = "new member, s";
 pub const CREATE_CPU: &str = "CPU per create, µs";
 pub const UPDATE_CPU: &str = "CPU per update, µs";
+pub const RENEWAL_CPU: &str = "CPU per renewal, µs";
 pub const BUSIEST_THREAD: &str = "its busiest thread, µs per write";
 pub const LIST_CPU: &str = "CPU per listed key, µs";
 pub const LIST_CPU_WITH_WRITES: &str = "CPU per listed key during writes, µs";

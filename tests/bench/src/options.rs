@@ -62,7 +62,8 @@ pub struct Options {
     #[arg(long, value_name = "N", value_parser = up_to::<usize>(1_000))]
     runs: Option<usize>,
     /// Measured time per run, after a warm-up of 1 s [default: 2; for the steady phase of
-    /// `kubernetes`, `cold-store` and `browse` 20, of `pods` 10, of `steady` and `delay` 5, of `neighbours` at least 4]
+    /// `kubernetes`, `cold-store` and `browse` 20, of `sessions` 12, of `pods` and `single` 10,
+    /// of `steady` and `delay` 5, of `neighbours` at least 4]
     #[arg(long, value_name = "S", value_parser = up_to::<u64>(3_600))]
     seconds: Option<u64>,
     /// Keys of `load`, `browse`, `tools` and `machine-prepare` [default: 1000000], and of `scale`
@@ -75,7 +76,7 @@ pub struct Options {
     /// Revisions that `watch-catchup` catches up on [default: 100000]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(100_000_000))]
     revisions: Option<u64>,
-    /// Leases of `lease-grant` and `lease-expiry` [default: 100000]
+    /// Leases of `lease-grant`, `lease-expiry` and `sessions-leases` [default: 100000]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(10_000_000))]
     leases: Option<u64>,
     /// State machine switches in `machine-switch` [default: 100]

@@ -70,6 +70,7 @@ const TARGETS: &[Target] = &[
     ratio("steady", UPDATE_CPU, Near(0.5)),
     ratio("single", UPDATE_CPU, AtMost(0.6)),
     ratio("single", WRITE_P50, AtMost(0.9)),
+    ratio("sessions-clients", RENEWAL_CPU, AtMost(0.5)),
     ratio("pods", CREATE_CPU, Near(0.4)),
     ratio("pods", UPDATE_CPU, Near(0.5)),
     ratio("pods", LIST_CPU, Near(0.2)),

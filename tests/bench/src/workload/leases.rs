@@ -15,7 +15,7 @@ use crate::meter::{Sample, now_ns};
 use crate::options::Config;
 
 const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
-const LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
+pub const LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
 
 /// The TTL of leases that must not expire during a run.
 pub const LONG_TTL_S: i64 = 3_600;

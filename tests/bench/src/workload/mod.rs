@@ -18,6 +18,7 @@ mod neighbours;
 mod pods;
 mod ranges;
 mod scale;
+mod sessions;
 mod sites;
 mod sizes;
 mod steady;
@@ -42,6 +43,7 @@ use live::LiveLoad;
 use module_setup::Language;
 use modules::ModuleLoad;
 use neighbours::{Aggressor, User};
+use sessions::SessionLoad;
 
 /// How often `start` starts a cluster. It reports the median.
 const STARTS: usize = 5;
@@ -57,6 +59,7 @@ pub enum Shape {
     Steady,
     /// The updates per second.
     Single(usize),
+    Sessions(SessionLoad),
     /// The number of nodes.
     Cycles(usize),
     FullRate,
@@ -141,6 +144,9 @@ pub static WORKLOADS: &[Workload] = {
         on(&[1, 3], "steady", Steady),
         on(&[3], "single-60", Single(60)),
         on(&[3], "single-250", Single(250)),
+        on(&[3], "sessions-clients", Sessions(SessionLoad::Clients)),
+        on(&[1], "sessions-leases", Sessions(SessionLoad::Leases)),
+        on(&[1], "sessions-new", Sessions(SessionLoad::New)),
         on(&[1], "history-cycles", Cycles(1_000)),
         on(&[1], "history-full-rate", FullRate),
         on(&[1], "history-compaction", Removal(Bulk::Compaction(500_000))),
@@ -262,7 +268,7 @@ impl Workload {
         use Shape::*;
         matches!(self.shape, Sizes | Start | Delay | NewMember | Scale | Browse | Tools | Ranges)
             || matches!(self.shape, Sites(..) | ReplicaWatchers | Cycles(_) | FullRate | Removal(_))
-            || matches!(self.shape, Single(_))
+            || matches!(self.shape, Single(_) | Sessions(_))
             || self.has_fault()
             || self.has_tls()
             || self.has_victim()
@@ -340,6 +346,7 @@ impl Workload {
             Pods(content) => pods::run(cluster, config, content).await,
             Steady => steady::run(cluster, config).await,
             Single(per_s) => steady::single(cluster, config, per_s).await,
+            Sessions(load) => sessions::run(cluster, config, load).await,
             Cycles(nodes) => kubernetes::cycles(cluster, config, nodes).await,
             FullRate => history::full_rate(cluster, config).await,
             NewMember => history::new_member(cluster, config).await,
