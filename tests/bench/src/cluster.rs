@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -11,12 +12,13 @@ use tempfile::TempDir;
 use tests::cluster::{ClusterSpec, Member};
 
 use crate::grpc::{self, Api, Endpoint};
+use crate::memory_limit::MemoryLimit;
 use crate::options::{Config, Program};
 use crate::tls::Certificates;
 use crate::usage;
 
 /// How long members may take to load their data, elect a leader and respond.
-const READY_TIMEOUT: Duration = Duration::from_secs(240);
+const READY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The delay between attempts to reach a member, and so the resolution of start times.
 const PROBE_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a learner may take to catch up, and how often its promotion is tried.
@@ -107,6 +109,7 @@ impl Setup<'_> {
             tls,
             is_host_busy,
             memory_limit_bytes,
+            enforced_limit: None,
             started_in,
             directory,
         })
@@ -127,7 +130,9 @@ pub struct Cluster {
     tls: Option<&'static Certificates>,
     /// Whether the load must adapt to a host that has other work.
     pub is_host_busy: bool,
+    /// The limit that each member's peak resident memory is compared with at the end.
     memory_limit_bytes: Option<u64>,
+    enforced_limit: Option<Rc<MemoryLimit>>,
     /// The time from spawning the processes until all responded.
     pub started_in: Duration,
     directory: TempDir,
@@ -145,12 +150,36 @@ impl Cluster {
         self
     }
 
+    /// Holds each member to a limit from its start, instead of checking its memory at the end.
+    #[must_use]
+    pub fn with_memory_limit(mut self, limit: &Rc<MemoryLimit>) -> Self {
+        (self.memory_limit_bytes, self.enforced_limit) = (None, Some(limit.clone()));
+        if self.is_instar() { self.with_flag("memory-limit-bytes", limit.bytes) } else { self }
+    }
+
+    /// Starts a member's process, without waiting until it serves.
+    pub fn spawn(&mut self, at: usize) -> Result<()> {
+        let member = &mut self.harness.members[at];
+        member.spawn()?;
+        let Some(limit) = &self.enforced_limit else { return Ok(()) };
+        limit.add(&member.name, member.pid().context("a started member has no process ID")?)
+    }
+
+    /// Starts the members that are stopped, and waits until all serve.
+    pub async fn start(&mut self) -> Result<()> {
+        for at in 0..self.harness.members.len() {
+            if !self.harness.members[at].is_started() {
+                self.spawn(at)?;
+            }
+        }
+        self.wait_until_ready().await
+    }
+
     /// Starts the members, runs `work`, and stops them. An error includes the ends of their logs.
     pub async fn run<T>(mut self, work: impl AsyncFnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let result = async {
             let started_at = Instant::now();
-            self.harness.members.iter_mut().try_for_each(Member::spawn)?;
-            self.wait_until_ready().await?;
+            self.start().await?;
             self.started_in = started_at.elapsed();
             let result = work(&mut self).await?;
             self.check_memory_limit()?;
@@ -206,7 +235,8 @@ impl Cluster {
         Ok(leader)
     }
 
-    fn check_running(&mut self) -> Result<()> {
+    /// Fails if a member has exited on its own.
+    pub fn check_running(&mut self) -> Result<()> {
         for member in &mut self.harness.members {
             if let Some(status) = member.ended()? {
                 bail!("{} exited with {status}", member.name);
@@ -229,7 +259,7 @@ impl Cluster {
                 _ = member.terminate().await?
             }
             let started_at = Instant::now();
-            member.spawn()?;
+            self.spawn(at)?;
             self.wait_until_ready().await?;
             *time = started_at.elapsed();
             let found = Api::connect(self.members()[at]).await?.revision().await?;
@@ -242,7 +272,7 @@ impl Cluster {
     /// index.
     pub async fn add_member(&mut self) -> Result<usize> {
         let at = self.harness.add(self.leader, true).await?;
-        self.harness.members[at].spawn()?;
+        self.spawn(at)?;
         let (id, started_at) = (self.harness.id(self.leader, at).await?, Instant::now());
         let client = self.harness.client(self.leader);
         while let Err(status) = client.member_promote(id).await {
@@ -259,7 +289,7 @@ impl Cluster {
     /// Adds a replica, and waits until it serves.
     pub async fn add_replica(&mut self, zone: &str) -> Result<()> {
         let at = self.harness.add_replica(self.leader, zone).await?;
-        self.harness.members[at].spawn()?;
+        self.spawn(at)?;
         self.wait_until_ready().await
     }
 

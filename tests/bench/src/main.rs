@@ -13,6 +13,7 @@ mod generator;
 mod grpc;
 mod host_info;
 mod losses;
+mod memory_limit;
 mod message;
 mod meter;
 mod options;
@@ -163,6 +164,7 @@ fn measure_all(options: &Options, all: &[Subject], directory: &Path) -> Result<V
                 match block_on(options.threads, workload.measure(&setup)) {
                     Ok(sample) => {
                         eprintln!("{place}, run {run}: took {:.0?}", started_at.elapsed());
+                        runs.errors.extend_from_slice(&sample.errors);
                         runs.samples.push(sample);
                     }
                     Err(error) => {

@@ -91,6 +91,10 @@ pub struct Sample {
     pub failures: Failures,
     /// The fraction of the host's CPU time that neither the servers nor the generator used.
     pub others_share: f64,
+    /// The steps that failed, although the run went on. They make it count as failed.
+    pub errors: Vec<String>,
+    /// Why other figures are missing, such as a step that etcd could not finish.
+    pub notes: Vec<String>,
     /// In the order in which they are printed.
     pub figures: Vec<(&'static str, f64)>,
 }
@@ -193,12 +197,17 @@ impl Cost {
         count as f64 / self.elapsed.as_secs_f64()
     }
 
+    /// The fraction of the host's CPU time that other processes used.
+    pub fn others_share(&self) -> f64 {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        self.others_cpu.div_duration_f64(self.elapsed) / cpus as f64
+    }
+
     /// A sample whose standard figures describe this phase and these requests.
     pub fn sample(&self, latencies: &Histogram) -> Sample {
         let requests = latencies.count();
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let others_share = self.others_cpu.div_duration_f64(self.elapsed) / cpus as f64;
-        let mut sample = Sample { requests, others_share, ..Sample::default() };
+        let mut sample =
+            Sample { requests, others_share: self.others_share(), ..Sample::default() };
         sample.add(figure::RATE, self.per_s(requests));
         sample.set_latencies(latencies);
         sample.add(figure::CPU, self.cpu_us_per(requests));

@@ -27,8 +27,8 @@ pub struct Options {
     /// member, and timeouts are longer. The results are not comparable
     #[arg(long, conflicts_with = "check")]
     busy_host: bool,
-    /// Run every workload except `scale`, `tools`, `neighbours`, `faults` and the bulk operations
-    /// of `history`
+    /// Run every workload except `large`, `scale`, `tools`, `neighbours`, `tenants`, `faults` and
+    /// the bulk operations of `history`
     #[arg(long, conflicts_with = "workloads")]
     all: bool,
     /// Run only these: names (put-1000) or kinds (put); see --list [default: kubernetes-500,
@@ -62,8 +62,8 @@ pub struct Options {
     #[arg(long, value_name = "N", value_parser = up_to::<usize>(1_000))]
     runs: Option<usize>,
     /// Measured time per run, after a warm-up of 1 s [default: 2; for the steady phase of
-    /// `kubernetes`, `cold-store` and `browse` 20, of `sessions` 12, of `pods` and `single` 10,
-    /// of `steady` and `delay` 5, of `neighbours` at least 4]
+    /// `kubernetes`, `cold-store` and `browse` 20, of `sessions` 12, of `large`, `pods` and
+    /// `single` 10, of `steady` and `delay` 5, of `neighbours` at least 4]
     #[arg(long, value_name = "S", value_parser = up_to::<u64>(3_600))]
     seconds: Option<u64>,
     /// Keys of `load`, `browse`, `tools` and `machine-prepare` [default: 1000000], and of `scale`
@@ -73,6 +73,9 @@ pub struct Options {
     /// Pods of the `pods` workloads [default: 40000], and of `cold-store` [default: 30000]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(1_000_000))]
     pods: Option<u64>,
+    /// Size of the pods of `large-1` [default: 30] and `large-3` [default: 10], such as 2.5
+    #[arg(long, value_name = "GB", value_parser = gigabytes)]
+    gigabytes: Option<f64>,
     /// Revisions that `watch-catchup` catches up on [default: 100000]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(100_000_000))]
     revisions: Option<u64>,
@@ -85,9 +88,14 @@ pub struct Options {
     /// Run the workloads that stand for Kubernetes without mutual TLS
     #[arg(long)]
     pub plaintext: bool,
-    /// Tell Instar this memory limit, and fail if a member's resident memory ever exceeds it
+    /// Tell Instar this memory limit, and fail if a member's resident memory ever exceeds it. For
+    /// `large`, the memory of each member of either server [default: 4096 and 2048]
     #[arg(long, value_name = "MIB", value_parser = up_to::<u64>(1 << 20))]
     memory_limit: Option<u64>,
+    /// A cgroup with the memory controller, in which `large` creates one for each process. Without
+    /// it, the memory limit does not cover the page cache
+    #[arg(long, value_name = "PATH")]
+    cgroup: Option<PathBuf>,
     /// Threads of the load generator
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = up_to::<usize>(64))]
     pub threads: usize,
@@ -136,12 +144,15 @@ pub struct Config {
     pub scale_keys: u64,
     pub pods: usize,
     pub cold_pods: usize,
+    /// The size of a large store, or `None` for its default.
+    pub gigabytes: Option<f64>,
     pub revisions: u64,
     pub leases: u64,
     pub switches: u64,
     /// The number of values that `module-search` filters.
     pub values: u64,
     pub memory_limit_bytes: Option<u64>,
+    pub cgroup: Option<PathBuf>,
     pub is_quick: bool,
     pub is_host_busy: bool,
     pub instarctl: PathBuf,
@@ -191,11 +202,13 @@ impl Options {
             scale_keys: size(self.keys, 50_000, 10_000_000),
             pods: size(self.pods, 4_000, 40_000) as usize,
             cold_pods: size(self.pods, 3_000, 30_000) as usize,
+            gigabytes: self.gigabytes,
             revisions: size(self.revisions, 10_000, 100_000),
             leases: size(self.leases, 2_000, 100_000),
             switches: size(self.switches, 10, 100),
             values: size(None, 10_000, 100_000),
             memory_limit_bytes: self.memory_limit.map(|mebibytes| mebibytes << 20),
+            cgroup: self.cgroup.clone(),
             is_quick: self.quick,
             is_host_busy: self.busy_host,
             instarctl: self.instarctl.clone().unwrap_or_else(|| {
@@ -207,6 +220,13 @@ impl Options {
 
 fn up_to<T: TryFrom<u64>>(max: u64) -> RangedU64ValueParser<T> {
     RangedU64ValueParser::new().range(1..=max)
+}
+
+fn gigabytes(text: &str) -> Result<f64, &'static str> {
+    match text.parse() {
+        Ok(size) if (0.001..=500.0).contains(&size) => Ok(size),
+        _ => Err("must be a number from 0.001 to 500"),
+    }
 }
 
 fn workload_filter(filter: &str) -> Result<String, &'static str> {
@@ -240,6 +260,8 @@ mod tests {
         assert_eq!(all[0], "kubernetes-5000 3");
         assert!(all.contains(&"put-1 3".into()) && !all.contains(&"scale 1".into()));
         assert_eq!(plan("--workloads scale"), ["scale 1"]);
+        assert!(!all.contains(&"large-1 1".into()));
+        assert_eq!(plan("--workloads large --gigabytes 2.5"), ["large-1 1", "large-3 3"]);
     }
 
     #[test]
@@ -256,6 +278,8 @@ mod tests {
         for bad in [
             "--runs 0",
             "--runs",
+            "--gigabytes 0",
+            "--gigabytes NaN",
             "--members 1,x",
             "--workloads pu",
             "--program x",

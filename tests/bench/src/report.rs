@@ -62,6 +62,7 @@ impl Runs {
     fn warnings(&self) -> Vec<String> {
         let mut warnings: Vec<_> =
             self.errors.iter().map(|error| format!("a run failed: {error}")).collect();
+        warnings.extend(self.samples.iter().flat_map(|sample| sample.notes.clone()));
         if let Failures { count, first: Some(first) } = self.failures() {
             warnings.push(format!("{count} requests failed, first: {first}"));
         }
@@ -191,6 +192,7 @@ pub fn json(comparisons: &[Comparison], machine: &str) -> Value {
             run.insert("requests".into(), json!(sample.requests));
             run.insert("failures".into(), json!(sample.failures.count));
             run.insert("first failure".into(), json!(sample.failures.first));
+            run.insert("notes".into(), json!(sample.notes));
             run.insert("used by others".into(), json!(sample.others_share));
             run
         };
@@ -258,10 +260,12 @@ pub mod tests {
     fn tables_show_both_results_and_the_ratio() {
         let mut comparisons = [rates([&[300.0, 100.0, 200.0], &[400.0]])];
         comparisons[0].subjects[0].errors.push("exited".into());
+        comparisons[0].subjects[1].samples[0].notes.push("no room".into());
         let expected = "| workload | members | figure |        instar | etcd |  ratio |\n\
                         | -------- | ------: | ------ | ------------: | ---: | -----: |\n\
                         | put-1    |       1 | req/s  | 200 (100–300) |  400 | 0.50 ? |\n\n\
-                        1 member(s), put-1, instar: a run failed: exited\n";
+                        1 member(s), put-1, instar: a run failed: exited\n\n\
+                        1 member(s), put-1, etcd: no room\n";
         assert!(tables(&comparisons).starts_with(expected), "{}", tables(&comparisons));
         let json = json(&comparisons, "a machine");
         assert_eq!(json["comparisons"][0]["ratio"]["req/s"], 0.5);

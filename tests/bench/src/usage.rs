@@ -53,6 +53,13 @@ pub fn cpu_of(pid: u32) -> Result<Duration> {
     Ok(Duration::from_millis(read(&format!("/proc/{pid}/stat"), stat_ticks)? * TICK_MS))
 }
 
+/// The user and system time of this process's children that have exited and been waited for.
+pub fn cpu_of_children() -> Result<Duration> {
+    // cutime + cstime (fields 16 and 17).
+    let ticks = read("/proc/self/stat", |text| columns(text.rsplit_once(')')?.1, &[13, 14]))?;
+    Ok(Duration::from_millis(ticks * TICK_MS))
+}
+
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Thread {
     id: u64,

@@ -11,12 +11,12 @@ use tests::cluster::{Program, instarctl};
 use tokio::process::Command;
 
 const WORKLOADS: [&str; 7] = [
+    "sessions-clients",
     "watch-latency",
     "watch-fanout",
     "watch-distinct",
     "watch-catchup",
     "lease-keepalive",
-    "lease-grant",
     "lease-expiry",
 ];
 
@@ -42,10 +42,10 @@ pub async fn scenarios_run_to_completion(ctx: TestContext) -> Result<Verdict> {
     // Each workload, with the figure of one of its last phases.
     let mut expected = vec![
         ("kubernetes-500-leases", "member replacement, s"),
-        ("cold-store", "CPU per update, µs"),
         ("pods-random", "restart after SIGKILL, ms"),
     ];
     expected.extend(ctx.is_instar().then_some(("scale", "new member, s")));
+    expected.push(("large-1", "restore: time, s"));
     expected.extend(ctx.is_instar().then_some(("browse", "write p99 with a console, ms")));
     let workloads: Vec<&str> = expected.iter().map(|(name, _)| *name).collect();
     let runs = run(&ctx, &workloads, &["--pods", "600", "--keys", "1000"]).await?;

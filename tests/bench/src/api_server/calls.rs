@@ -1,16 +1,22 @@
 //! The lists, compactions and backups of an API server and its operator. Lists are checked.
 
-use anyhow::{Result, ensure};
+use std::fs::File;
+use std::io::Write;
+
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
 
 use crate::grpc::Api;
-use crate::message::prefix_range;
+use crate::message::{get, prefix_range};
 
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+/// A backup's file is synced after this many bytes. It shares the members' disk, where more unwritten
+/// data would delay their fsyncs.
+const SYNC_BYTES: u64 = 8 << 20;
 /// The page size of Kubernetes' clients.
 pub const PAGE_KEYS: i64 = 500;
 
@@ -19,6 +25,14 @@ impl Api {
     pub async fn compact(&self, revision: i64) -> Result<()> {
         let request = pb::CompactionRequest { revision, physical: true };
         self.call::<pb::CompactionResponse>(COMPACT, &request).await.map(|_| ())
+    }
+
+    /// Checks that the revisions before `revision` can no longer be read.
+    pub async fn check_compacted(&self, revision: i64) -> Result<()> {
+        let request = pb::RangeRequest { revision: revision - 1, ..get("/registry".into()) };
+        let error = self.range(&request).await.err().context("a compacted revision can be read")?;
+        ensure!(error.to_string().contains("compacted"), "a read after a compaction: {error}");
+        Ok(())
     }
 
     /// Lists in pages at `revision` or, if that is 0, at the revision of the first page.
@@ -56,12 +70,19 @@ impl Api {
         seen.check(expected)
     }
 
-    /// Receives a backup and discards it. Returns its size.
-    pub async fn back_up(&self) -> Result<u64> {
+    /// Receives a backup into `file`, or else discards it. Returns its size.
+    pub async fn back_up(&self, mut file: Option<File>) -> Result<u64> {
         let mut stream = self.download(SNAPSHOT, &pb::SnapshotRequest {}).await?;
         let (mut bytes, mut remaining) = (0, u64::MAX);
         while let Some(chunk) = stream.next_or_end::<pb::SnapshotResponse>().await? {
-            (bytes, remaining) = (bytes + chunk.blob.len() as u64, chunk.remaining_bytes);
+            let received = bytes + chunk.blob.len() as u64;
+            if let Some(file) = &mut file {
+                file.write_all(&chunk.blob).context("cannot write the backup")?;
+                if received / SYNC_BYTES > bytes / SYNC_BYTES {
+                    file.sync_data().context("cannot sync the backup")?;
+                }
+            }
+            (bytes, remaining) = (received, chunk.remaining_bytes);
         }
         ensure!(remaining == 0, "a backup ended early, after {bytes} bytes");
         Ok(bytes)

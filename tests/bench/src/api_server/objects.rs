@@ -60,9 +60,13 @@ impl Objects {
     }
 
     pub fn key(&self, number: usize) -> Bytes {
-        // Multiplication by an odd number is a permutation, so keys are distinct.
-        let hash = (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        format!("{}team-{:02}/app-{hash:016x}", self.prefix, (hash >> 32) % NAMESPACES).into()
+        let (namespace, hash) = (namespace_of(number), hash_of(number));
+        format!("{}team-{namespace:02}/app-{hash:016x}", self.prefix).into()
+    }
+
+    pub fn mean_payload_bytes(&self) -> f64 {
+        let sum: u64 = (0..TEMPLATES).map(|number| self.payload_bytes(number)).sum();
+        sum as f64 / TEMPLATES as f64
     }
 
     /// The bytes of an object's key and value.
@@ -88,6 +92,15 @@ impl Objects {
         value[STAMP].copy_from_slice(&stamp.to_le_bytes());
         value.into()
     }
+}
+
+/// Multiplication by an odd number is a permutation, so keys are distinct.
+fn hash_of(number: usize) -> u64 {
+    (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+pub fn namespace_of(number: usize) -> u64 {
+    (hash_of(number) >> 32) % NAMESPACES
 }
 
 /// The stamp of a value, if it is long enough to have one.

@@ -16,14 +16,13 @@ use super::calls::Listing;
 use super::objects::{Objects, stamp_of};
 use crate::generator::{RETRY_DELAY, closed_loop};
 use crate::grpc::{self, Api, Endpoint, Rejected};
-use crate::message::{get, guarded, operation, put};
+use crate::message::{get, guarded, operation, prefix_range, put};
 use crate::meter::{Failures, now_ns};
 
 /// The requests in flight in a closed-loop phase.
 pub const CLIENTS: usize = 64;
-/// The default limit on the operations of a transaction, and how many are in flight.
-const KEYS_PER_TRANSACTION: usize = 128;
-const LOADERS: usize = 4;
+/// How many objects `check_on` reads.
+const CHECKED_OBJECTS: usize = 100;
 /// A write that gets only errors for this long fails the run.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// An API server attaches at most this many events to one lease.
@@ -31,6 +30,18 @@ const OBJECTS_PER_LEASE: usize = 1_000;
 const LEASE_TTL_S: i64 = 3_600;
 /// The replacement of an object has the key of the number that is this much higher.
 const REPLACEMENT_OFFSET: usize = 1 << 40;
+
+/// How many objects a transaction of a bulk load puts, and how many transactions are in flight.
+#[derive(Clone, Copy, Debug)]
+pub struct Batches {
+    pub keys: usize,
+    pub in_flight: usize,
+}
+
+impl Batches {
+    /// The default limit on the operations of a transaction.
+    pub const LARGEST: Self = Self { keys: 128, in_flight: 4 };
+}
 
 /// How objects that expire are attached to leases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -127,12 +138,38 @@ impl Resource {
     }
 
     /// Creates objects in transactions, which is faster, until there are `count`.
-    pub async fn load_to(self: &Rc<Self>, count: usize, members: &[Endpoint]) -> Result<()> {
-        let (first, resource) = (self.count(), self.clone());
-        let transactions = (count - first).div_ceil(KEYS_PER_TRANSACTION);
-        closed_loop(members, LOADERS, 0..transactions, async move |api: &Api, number| {
-            let start = first + number * KEYS_PER_TRANSACTION;
-            resource.put_all(api, start..count.min(start + KEYS_PER_TRANSACTION)).await
+    pub async fn load_to(
+        self: &Rc<Self>,
+        count: usize,
+        members: &[Endpoint],
+        batches: Batches,
+    ) -> Result<()> {
+        self.put_in_batches(self.count()..count, |turn| turn, members, batches).await
+    }
+
+    /// Updates `updates` different objects in transactions.
+    pub async fn update_in_batches(
+        self: &Rc<Self>,
+        updates: usize,
+        members: &[Endpoint],
+        batches: Batches,
+    ) -> Result<()> {
+        let count = self.count();
+        self.put_in_batches(0..updates, move |turn| scattered(turn, count), members, batches).await
+    }
+
+    async fn put_in_batches(
+        self: &Rc<Self>,
+        turns: Range<usize>,
+        number_of: impl Fn(usize) -> usize + 'static,
+        members: &[Endpoint],
+        batches: Batches,
+    ) -> Result<()> {
+        let (transactions, resource) = (turns.len().div_ceil(batches.keys), self.clone());
+        closed_loop(members, batches.in_flight, 0..transactions, async move |api: &Api, at| {
+            let start = turns.start + at * batches.keys;
+            let numbers = (start..turns.end.min(start + batches.keys)).map(&number_of);
+            resource.put_all(api, &Vec::from_iter(numbers)).await
         })
         .await
     }
@@ -217,14 +254,58 @@ impl Resource {
         Ok(())
     }
 
-    /// Puts objects in one transaction.
-    async fn put_all(&self, api: &Api, numbers: Range<usize>) -> Result<()> {
-        let put = |number| request_op::Request::RequestPut(self.put_request(number, 0));
-        let success = numbers.clone().map(|number| operation(put(number))).collect();
+    /// Puts objects in one transaction, until it succeeds.
+    async fn put_all(&self, api: &Api, numbers: &[usize]) -> Result<()> {
+        let (stamp, deadline) = (now_ns(), Instant::now() + WRITE_TIMEOUT);
+        let put = |number| request_op::Request::RequestPut(self.put_request(number, stamp));
+        let success = numbers.iter().map(|&number| operation(put(number))).collect();
         let request = pb::TxnRequest { success, ..Default::default() };
-        let response: pb::TxnResponse = api.call(grpc::TXN, &request).await?;
+        let response: pb::TxnResponse = loop {
+            match api.call(grpc::TXN, &request).await {
+                Err(error) if error.is::<Rejected>() && Instant::now() < deadline => {
+                    self.failures.borrow_mut().record(&error);
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                result => break result?,
+            }
+        };
+        let (puts, responses) = (numbers.len(), response.responses.len());
+        ensure!(response.succeeded && responses == puts, "{puts} puts have {responses} responses");
         let revision = response.header.unwrap_or_default().revision;
-        numbers.for_each(|number| self.record(number, revision));
+        numbers.iter().for_each(|&number| self.record(number, revision));
+        Ok(())
+    }
+
+    /// Checks that a member has reached `revision` and has all objects, and reads some of them.
+    pub async fn check_on(&self, api: &Api, revision: i64) -> Result<()> {
+        let all = pb::RangeRequest { count_only: true, ..prefix_range(self.objects.prefix) };
+        let (counted, count) = (api.range(&all).await?, self.count());
+        let (found, reached) = (counted.count, counted.header.unwrap_or_default().revision);
+        ensure!(
+            found == count as i64 && reached >= revision,
+            "a member has {found} keys at revision {reached}, not {count} at {revision} or later"
+        );
+        for turn in (0..count).step_by(count.div_ceil(CHECKED_OBJECTS).max(1)) {
+            let number = scattered(turn, count);
+            self.check_row(number, &api.range(&get(self.key(number))).await?)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the response to a get: the value is intact, and is not older than the last write that
+    /// the response's revision includes.
+    pub fn check_row(&self, number: usize, response: &pb::RangeResponse) -> Result<()> {
+        let row =
+            response.kvs.first().with_context(|| format!("{:?} is lost", self.key(number)))?;
+        let stamp = stamp_of(&row.value).unwrap_or_default();
+        ensure!(row.value == self.objects.value(number, stamp), "{:?} has a wrong value", row.key);
+        let written = self.revisions.borrow()[number];
+        let is_included = response.header.as_ref().is_none_or(|it| it.revision >= written);
+        ensure!(
+            !is_included || row.mod_revision >= written,
+            "{:?} lost revision {written}",
+            row.key
+        );
         Ok(())
     }
 
@@ -259,4 +340,29 @@ impl Resource {
 pub fn scattered(turn: usize, count: usize) -> usize {
     const PRIME: usize = 179_424_673;
     turn * PRIME % count
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::objects::Content;
+    use super::*;
+
+    #[test]
+    fn lost_stale_and_damaged_objects_are_rejected() {
+        let pods = Resource::new(Objects::new("/pods/", 100..=100, Content::Random));
+        pods.record(0, 5);
+        let accepts = |revision, mod_revision, value| {
+            let response = pb::RangeResponse {
+                header: Some(pb::ResponseHeader { revision, ..Default::default() }),
+                kvs: vec![KeyValue { mod_revision, value, ..Default::default() }],
+                ..Default::default()
+            };
+            pods.check_row(0, &response).is_ok()
+        };
+        assert!(accepts(5, 5, pods.objects.value(0, 7)));
+        assert!(accepts(4, 3, pods.objects.value(0, 7)), "a backup from before the last write");
+        assert!(!accepts(5, 3, pods.objects.value(0, 7)), "a lost update");
+        assert!(!accepts(5, 5, pods.objects.value(1, 7)), "another object's value");
+        pods.check_row(0, &pb::RangeResponse::default()).expect_err("a lost key");
+    }
 }

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::api_server::objects::{Content, Objects};
-use crate::api_server::resource::Resource;
+use crate::api_server::resource::{Batches, Resource};
 use crate::api_server::traffic::Traffic;
 use crate::cluster::Cluster;
 use crate::figure;
@@ -51,7 +51,7 @@ pub async fn run(cluster: &mut Cluster, config: &Config) -> Result<Sample> {
     let resource =
         |prefix, bytes| Resource::new(Objects::new(prefix, bytes..=bytes, Content::Random));
     let pods = resource(PREFIX, VALUE_BYTES);
-    pods.load_to(config.keys as usize, &cluster.members()).await?;
+    pods.load_to(config.keys as usize, &cluster.members(), Batches::LARGEST).await?;
     let (address, time) = (cluster.leader(), config.steady.unwrap_or(TIME));
     let (api, large) = (Api::connect(address).await?, resource(LARGE_PREFIX, LARGE_VALUE_BYTES));
     for number in 0..if config.is_quick { QUICK_LARGE_VALUES } else { LARGE_VALUES } {

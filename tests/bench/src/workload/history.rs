@@ -1,5 +1,4 @@
-//! The `history` workloads: what it costs to remove old revisions, to remove many keys at once, and to
-//! send them to a new member.
+//! The `history` workloads: what it costs to remove old revisions, and to remove many keys at once.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -31,9 +30,6 @@ const OTHER_PUT_PAUSE: Duration = Duration::from_millis(5);
 const FULL_RATE_KEYS: usize = 20_000;
 const FULL_RATE_PUTS: usize = 1_000_000;
 const FULL_RATE_INTERVAL: Duration = Duration::from_secs(1);
-/// A new member receives 1 GB.
-const JOINED_KEYS: usize = 500_000;
-const JOINED_VALUE_BYTES: usize = 2_000;
 
 /// An operation on many rows, and their number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,20 +45,10 @@ fn sized(config: &Config, count: usize) -> usize {
 
 /// Makes `puts` puts of incompressible values, which visit `keys` keys in a scattered order.
 async fn write(cluster: &Cluster, keys: usize, puts: usize, lease: i64) -> Result<()> {
-    write_sized(cluster, keys, puts, lease, VALUE_BYTES).await
-}
-
-async fn write_sized(
-    cluster: &Cluster,
-    keys: usize,
-    puts: usize,
-    lease: i64,
-    value_bytes: usize,
-) -> Result<()> {
     let transactions = 0..puts / PUTS_PER_TRANSACTION;
     closed_loop(&cluster.members(), WRITERS, transactions, async move |api: &Api, number| {
         let put = |turn| {
-            let mut value = vec![0_u8; value_bytes];
+            let mut value = vec![0_u8; VALUE_BYTES];
             rand::fill(&mut value[..]);
             let put = message::put(message::key(scattered(turn, keys) as u64), value);
             message::operation(Request::RequestPut(pb::PutRequest { lease, ..put }))
@@ -186,19 +172,5 @@ pub async fn full_rate(cluster: &mut Cluster, config: &Config) -> Result<Sample>
     sample.add(figure::UPDATE_CPU, cost.cpu_us_per(puts as u64));
     sample.add(figure::UPDATE_DISK, disk.per_byte(cluster, (puts * VALUE_BYTES) as u64)?);
     sample.set_memory(usage::memory_of(&cluster.pids())?);
-    Ok(sample)
-}
-
-/// Adds a learner that needs a snapshot, and waits until it is promoted and serves.
-pub async fn new_member(cluster: &mut Cluster, config: &Config) -> Result<Sample> {
-    let keys = sized(config, JOINED_KEYS);
-    write_sized(cluster, keys, keys, 0, JOINED_VALUE_BYTES).await?;
-    tokio::time::sleep(config.flush_time).await;
-    let meter = Meter::start(&cluster.pids())?;
-    cluster.add_member().await?;
-    let cost = meter.cost(&cluster.pids())?;
-    let mut sample = Sample { requests: 1, ..Sample::default() };
-    sample.add("time, s", cost.elapsed.as_secs_f64());
-    sample.add("CPU, s", cost.cpu.as_secs_f64());
     Ok(sample)
 }

@@ -280,7 +280,7 @@ async fn roll_out(
 
 async fn back_up(sample: &mut Sample, cluster: &Cluster, traffic: &Traffic) -> Result<()> {
     let meter = Meter::start(&cluster.pids())?;
-    let backup = in_background(cluster.leader(), async |api| api.back_up().await);
+    let backup = in_background(cluster.leader(), async |api| api.back_up(None).await);
     let (bytes, latencies) = traffic.during(&cluster.members(), backup).await?;
     let cost = meter.cost(&cluster.pids())?;
     sample.add("backup, MiB", bytes as f64 / MIB);

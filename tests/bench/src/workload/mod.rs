@@ -9,6 +9,7 @@ mod delay;
 mod faults;
 mod history;
 mod kubernetes;
+mod large;
 mod leases;
 mod live;
 mod machines;
@@ -63,7 +64,6 @@ pub enum Shape {
     /// The number of nodes.
     Cycles(usize),
     FullRate,
-    NewMember,
     Removal(Bulk),
     /// The zones of the voters, and those of the replicas.
     Sites(&'static [&'static str], &'static [&'static str]),
@@ -75,6 +75,7 @@ pub enum Shape {
     Start,
     Delay,
     Scale,
+    Large(large::Size),
     Browse,
     Tools,
     Neighbours(Aggressor, User),
@@ -156,11 +157,12 @@ pub static WORKLOADS: &[Workload] = {
         on(&[1], "history-delete-10x", Removal(Bulk::Delete(5_000_000))),
         on(&[1], "history-lease", Removal(Bulk::LeaseEnd(100_000))),
         on(&[1], "history-lease-10x", Removal(Bulk::LeaseEnd(1_000_000))),
-        on(&[1], "history-new-member", NewMember),
         on(&[1], "sizes", Sizes),
         on(&[1], "start", Start),
         on(&[1], "delay", Delay),
         on(&[1], "scale", Scale),
+        on(&[1], "large-1", Large(large::Size { gigabytes: 30, memory_gib: 4 })),
+        on(&[3], "large-3", Large(large::Size { gigabytes: 10, memory_gib: 2 })),
         on(&[1], "browse", Browse),
         on(&[1], "tools", Tools),
         on(&[3], "sites-3+replica", Sites(&["a", "a", "a"], &["b"])),
@@ -254,7 +256,7 @@ impl Workload {
             Module(load) => !matches!(load, ModuleLoad::Policy | ModuleLoad::Counter),
             Neighbours(aggressor, _) => aggressor == Aggressor::Module,
             Sites(..) | ReplicaWatchers | Live(_) => true,
-            shape => matches!(shape, Scale | Browse | Switches | Prepare | WithModules(_)),
+            shape => matches!(shape, Browse | Switches | Prepare | WithModules(_)),
         }
     }
 
@@ -266,7 +268,7 @@ impl Workload {
 
     pub fn is_scenario(&self) -> bool {
         use Shape::*;
-        matches!(self.shape, Sizes | Start | Delay | NewMember | Scale | Browse | Tools | Ranges)
+        matches!(self.shape, Sizes | Start | Delay | Scale | Browse | Tools | Ranges)
             || matches!(self.shape, Sites(..) | ReplicaWatchers | Cycles(_) | FullRate | Removal(_))
             || matches!(self.shape, Single(_) | Sessions(_))
             || self.has_fault()
@@ -282,6 +284,7 @@ impl Workload {
     pub fn has_tls(&self) -> bool {
         use Shape::*;
         matches!(self.shape, Kubernetes(..) | ColdStore | Threads | Pods(_) | Steady | Tenants)
+            || matches!(self.shape, Large(_))
     }
 
     pub fn has_victim(&self) -> bool {
@@ -291,7 +294,7 @@ impl Workload {
     /// Whether `--all` leaves it out: it takes very long, or measures more than the server.
     pub fn runs_only_by_name(&self) -> bool {
         use Shape::*;
-        matches!(self.shape, Scale | Tools | Neighbours(..) | Tenants | NewMember | Removal(_))
+        matches!(self.shape, Scale | Tools | Neighbours(..) | Tenants | Large(_) | Removal(_))
             || self.has_fault()
     }
 
@@ -312,10 +315,7 @@ impl Workload {
             Shape::SlowLinks => return faults::slow_links(setup).await,
             Shape::Tools => return tools::run(setup).await,
             Shape::Tenants => return tenants::run(setup).await,
-            Shape::NewMember => setup
-                .prepare()?
-                .with_flag("snapshot-count", 20)
-                .with_flag("snapshot-catchup-entries", 10),
+            Shape::Large(size) => return large::run(setup, size).await,
             Shape::Scale => setup.prepare()?.with_flag("quota-backend-bytes", scale::QUOTA_BYTES),
             // Compiling a module takes longer than a run, so the runs share the compiled code.
             Shape::Module(_) | Shape::Neighbours(Aggressor::Module, _)
@@ -349,7 +349,6 @@ impl Workload {
             Sessions(load) => sessions::run(cluster, config, load).await,
             Cycles(nodes) => kubernetes::cycles(cluster, config, nodes).await,
             FullRate => history::full_rate(cluster, config).await,
-            NewMember => history::new_member(cluster, config).await,
             Removal(bulk) => history::bulk(cluster, config, bulk).await,
             ReplicaWatchers => sites::watchers(cluster, config).await,
             Failover(fault) => faults::failover(cluster, fault).await,
@@ -373,7 +372,7 @@ impl Workload {
             WithModules(count) => modules::version_1(cluster, config, count).await,
             Module(load) => modules::run(cluster, config, load, has_modules).await,
             Live(load) => live::run(cluster, config, load, has_modules).await,
-            Sizes | Start | Tools | Tenants | Sites(..) | SlowLinks => {
+            Sizes | Start | Tools | Tenants | Large(_) | Sites(..) | SlowLinks => {
                 unreachable!("they start their own clusters")
             }
         }

@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::io::{BufWriter, Seek, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use prost::Message;
 use proto::mvccpb::KeyValue;
 use sha2::{Digest, Sha256};
 
-use crate::cluster::Setup;
+use crate::cluster::{Cluster, Setup, Subject};
 use crate::meter::{Histogram, MIB, Sample, ms, now_ns};
 use crate::{figure, usage};
 
@@ -34,12 +34,7 @@ const OTHER_BUCKETS: [&str; 8] =
     ["lease", "alarm", "cluster", "members", "members_removed", "auth", "authUsers", "authRoles"];
 
 pub async fn run(setup: &Setup<'_>) -> Result<Sample> {
-    let (ctl, utl) = if setup.subject.is_instar() {
-        let path = setup.subject.binary.with_file_name("instarctl");
-        (path.clone(), path)
-    } else {
-        tests::etcd::programs().map(|programs| (programs.etcdctl, programs.etcdutl))?
-    };
+    let ctl = programs(setup.subject)?.ctl;
     let backup = setup.directory.join("backup.db");
     if !backup.exists() {
         write_backup(&backup, setup.config.keys).context("cannot write the backup")?;
@@ -49,9 +44,7 @@ pub async fn run(setup: &Setup<'_>) -> Result<Sample> {
     sample.add("backup, MiB", backup_mib);
 
     let cluster = Setup { members: 1, ..*setup }.prepare()?;
-    let is_needed = |flag: &&String| RESTORE_FLAGS.iter().any(|start| flag.starts_with(start));
-    let flags = cluster.harness.members[0].flags.iter().filter(is_needed);
-    let restore = cost(Command::new(utl).args(["snapshot", "restore"]).arg(&backup).args(flags))?;
+    let restore = cost(&mut restore_command(setup.subject, &cluster, &backup)?)?;
     sample.add(figure::RESTORE, restore.ms);
     sample.add("snapshot restore, peak MiB", restore.peak_mib);
     let measured = cluster.run(async |cluster| {
@@ -82,6 +75,31 @@ pub async fn run(setup: &Setup<'_>) -> Result<Sample> {
         Ok(sample)
     });
     measured.await
+}
+
+/// A server's counterparts of `etcdctl` and `etcdutl`.
+struct Programs {
+    ctl: PathBuf,
+    utl: PathBuf,
+}
+
+fn programs(subject: &Subject) -> Result<Programs> {
+    if subject.is_instar() {
+        let path = subject.binary.with_file_name("instarctl");
+        return Ok(Programs { ctl: path.clone(), utl: path });
+    }
+    let built = tests::etcd::programs()?;
+    Ok(Programs { ctl: built.etcdctl, utl: built.etcdutl })
+}
+
+/// The command that restores a backup for the first member of a cluster that has not started.
+pub fn restore_command(subject: &Subject, cluster: &Cluster, backup: &Path) -> Result<Command> {
+    let is_needed = |flag: &&String| RESTORE_FLAGS.iter().any(|start| flag.starts_with(start));
+    let flags = cluster.harness.members[0].flags.iter().filter(is_needed);
+    let mut command = Command::new(programs(subject)?.utl);
+    command.args(["snapshot", "restore"]).arg(backup).args(flags);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+    Ok(command)
 }
 
 struct Cost {
