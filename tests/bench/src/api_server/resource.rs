@@ -287,20 +287,25 @@ impl Resource {
         );
         for turn in (0..count).step_by(count.div_ceil(CHECKED_OBJECTS).max(1)) {
             let number = scattered(turn, count);
-            self.check_row(number, &api.range(&get(self.key(number))).await?)?;
+            self.check_row(number, &api.range(&get(self.key(number))).await?, revision)?;
         }
         Ok(())
     }
 
-    /// Checks the response to a get: the value is intact, and is not older than the last write that
-    /// the response's revision includes.
-    pub fn check_row(&self, number: usize, response: &pb::RangeResponse) -> Result<()> {
+    /// Checks the response to a get: the value is intact, and includes the object's last write
+    /// unless that came after `revision`.
+    pub fn check_row(
+        &self,
+        number: usize,
+        response: &pb::RangeResponse,
+        revision: i64,
+    ) -> Result<()> {
         let row =
             response.kvs.first().with_context(|| format!("{:?} is lost", self.key(number)))?;
         let stamp = stamp_of(&row.value).unwrap_or_default();
         ensure!(row.value == self.objects.value(number, stamp), "{:?} has a wrong value", row.key);
         let written = self.revisions.borrow()[number];
-        let is_included = response.header.as_ref().is_none_or(|it| it.revision >= written);
+        let is_included = written <= revision;
         ensure!(
             !is_included || row.mod_revision >= written,
             "{:?} lost revision {written}",
@@ -353,16 +358,15 @@ mod tests {
         pods.record(0, 5);
         let accepts = |revision, mod_revision, value| {
             let response = pb::RangeResponse {
-                header: Some(pb::ResponseHeader { revision, ..Default::default() }),
                 kvs: vec![KeyValue { mod_revision, value, ..Default::default() }],
                 ..Default::default()
             };
-            pods.check_row(0, &response).is_ok()
+            pods.check_row(0, &response, revision).is_ok()
         };
         assert!(accepts(5, 5, pods.objects.value(0, 7)));
         assert!(accepts(4, 3, pods.objects.value(0, 7)), "a backup from before the last write");
         assert!(!accepts(5, 3, pods.objects.value(0, 7)), "a lost update");
         assert!(!accepts(5, 5, pods.objects.value(1, 7)), "another object's value");
-        pods.check_row(0, &pb::RangeResponse::default()).expect_err("a lost key");
+        pods.check_row(0, &pb::RangeResponse::default(), 5).expect_err("a lost key");
     }
 }

@@ -101,7 +101,7 @@ async fn costs(
     let read = async move |api: &Api, turn| {
         let number = scattered(turn % HOT_KEYS, count);
         let response = api.range(&get(read.objects.key(number))).await?;
-        read.check_row(number, &response)
+        read.check_row(number, &response, read.last_revision.get())
     };
     closed_loop(&leader, CLIENTS, 0..HOT_KEYS.min(requests), read.clone()).await?;
     let meter = Meter::start(&cluster.pids())?;
