@@ -48,7 +48,8 @@ pub async fn scenarios_run_to_completion(ctx: TestContext) -> Result<Verdict> {
     expected.push(("large-1", "restore: time, s"));
     expected.extend(ctx.is_instar().then_some(("browse", "write p99 with a console, ms")));
     let workloads: Vec<&str> = expected.iter().map(|(name, _)| *name).collect();
-    let runs = run(&ctx, &workloads, &["--pods", "600", "--keys", "1000"]).await?;
+    let sizes = ["--pods", "600", "--keys", "1000", "--gigabytes", "0.002"];
+    let runs = run(&ctx, &workloads, &sizes).await?;
     for (run, (name, figure)) in runs.iter().zip(expected) {
         for figure in [figure, "database, MiB"] {
             ensure!(run[figure].as_f64().is_some_and(|value| value > 0.0), "{name}: {run}");

@@ -66,6 +66,7 @@ pub async fn run(setup: &Setup<'_>, size: Size) -> Result<Sample> {
     let saved = cluster.run(async |cluster| run.on_members(cluster, count, &backup).await).await?;
     match saved {
         Saved::AtRevision(revision) => {
+            run.sample.add("backup, GB", backup.metadata()?.len() as f64 / GB);
             let result = run.limit.watch(store.restore(setup, &run.limit, &backup, revision)).await;
             run.record("restore", result);
         }
