@@ -1,6 +1,9 @@
 //! Runs the cargo that built this binary, for tests that build artifacts themselves.
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use anyhow::{Context, Result};
 
 /// Prefixes of the variables that cargo sets for the test's own package. Build scripts that read
 /// them (aws-lc-sys's, for example) would see a change and rebuild all their dependents, which added
@@ -22,4 +25,12 @@ pub fn cargo() -> Command {
         }
     }
     command
+}
+
+/// The directory with the programs of this binary's profile, such as `target/debug`. A test's binary is
+/// somewhere below it.
+pub fn profile_directory() -> Result<PathBuf> {
+    let this = std::env::current_exe().context("locate this binary")?;
+    let found = this.ancestors().find(|directory| directory.join(".cargo-lock").exists());
+    found.map(Path::to_owned).with_context(|| format!("cargo has not built {}", this.display()))
 }

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use anyhow::{Context, Result, anyhow, bail};
 
 use super::outside;
-use crate::cargo::cargo;
+use crate::cargo::{cargo, profile_directory};
 use crate::etcd::{self, Programs};
 
 /// A server that speaks etcd's API and takes etcd's flags.
@@ -40,8 +40,7 @@ impl Program {
     pub fn cache_flag(self) -> Option<String> {
         static CACHE: OnceLock<Option<PathBuf>> = OnceLock::new();
         let cache = CACHE.get_or_init(|| {
-            let program = std::env::current_exe().ok()?;
-            let cache = program.parent()?.parent()?.join("machine-cache");
+            let cache = profile_directory().ok()?.join("machine-cache");
             // Entries from an earlier run belong to state machines that no longer exist.
             drop(std::fs::remove_dir_all(&cache));
             Some(cache)
@@ -91,8 +90,7 @@ fn prepare() -> Result<(PathBuf, PathBuf)> {
 /// Builds the binaries in this test's profile, and returns their directory. With less than the
 /// whole workspace and a test, cargo would select other features and compile dependencies twice.
 fn build() -> Result<PathBuf> {
-    let this = std::env::current_exe().context("locate the test binary")?;
-    let profile = this.parent().and_then(Path::parent).context("locate the profile directory")?;
+    let profile = profile_directory()?;
     let mut build = cargo();
     build.current_dir(env!("CARGO_MANIFEST_DIR"));
     build.args(["build", "--quiet", "--workspace", "--bins", "--test", "e2e"]);
@@ -103,7 +101,7 @@ fn build() -> Result<PathBuf> {
     if !build.status().context("run cargo")?.success() {
         bail!("cargo build of instar and instarctl failed");
     }
-    Ok(profile.to_owned())
+    Ok(profile)
 }
 
 /// Raft timing that is fast enough for a failover to take half a second, and slow enough that a

@@ -4,8 +4,6 @@
 //! no event is lost or duplicated. With `--busy-host` its clients do not overload a member, so no
 //! request of a streaming workload may fail.
 
-use std::path::PathBuf;
-
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::case::{TestContext, Verdict};
@@ -94,17 +92,10 @@ pub async fn faults_run_to_completion(ctx: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// The benchmark is in the profile's directory, and this test's binary is somewhere below that.
-fn bench_binary() -> Result<PathBuf> {
-    let this = std::env::current_exe()?;
-    let found = this.ancestors().map(|it| it.join("bench")).find(|it| it.is_file());
-    found.with_context(|| format!("no directory above {} has the benchmark", this.display()))
-}
-
 /// Runs each workload once, and returns the results of those runs.
 async fn run(ctx: &TestContext, workloads: &[&str], options: &[&str]) -> Result<Vec<Value>> {
     let (instar, instarctl) = (Program::Instar.binary()?, instarctl()?);
-    let output = Command::new(bench_binary()?)
+    let output = Command::new(tests::cargo::profile_directory()?.join("bench"))
         .args(["--quick", "--busy-host", "--json"])
         .args(["--program", if ctx.is_instar() { "instar" } else { "etcd" }])
         .args(["--workloads", &workloads.join(",")])

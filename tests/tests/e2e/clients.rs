@@ -11,9 +11,7 @@ use tests::cluster::ClusterSpec;
 /// members and maintenance.
 pub async fn rust_etcd_client_works(ctx: TestContext) -> Result<Verdict> {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("etcd-client");
-    // Build inside the target directory of this test binary.
-    let this = std::env::current_exe().context("find the test binary")?;
-    let target = this.ancestors().nth(3).context("no target directory")?.join("etcd-client");
+    let target = tests::etcd::target_dir().join("etcd-client");
     let mut build = cargo();
     build.args(["build", "--quiet", "--locked", "--target-dir"]).arg(&target).current_dir(package);
     build.env("PROTOC", protoc_bin_vendored::protoc_bin_path()?);
