@@ -73,7 +73,7 @@ use maintenance::{alarm, hash};
 use module_writes::ModuleWrites;
 use mvcc::state::State;
 use mvcc::write::{Writer, check_put};
-use mvcc::{compaction, counters, deferred, range, range_stream, txn, watch, write_cost};
+use mvcc::{bookmark, compaction, counters, deferred, range, range_stream, txn, watch, write_cost};
 use tables::{Answer, DESCRIPTIONS, TableDescription, Tables};
 use tenant::{access, limits, owners, recount};
 use wire::auth::Caller;
@@ -122,7 +122,8 @@ pub struct Outcome {
 pub struct Answered {
     /// The revision for the response header.
     pub revision: u64,
-    /// The request for the next message of a stream, or `None` after the last message.
+    /// The request for the next message of a stream, or `None` after the last message. For a page of a list,
+    /// the bookmark that the host has asked for.
     pub next: Option<Vec<u8>>,
 }
 
@@ -169,6 +170,7 @@ pub fn apply<T: Tables>(tables: &mut T, entry: Entry<'_>) -> Outcome {
 ///
 /// - A CompactionStep returns an `instar.kv.CompactionProgress`, whichever compaction it names.
 /// - For the messages of a RangeStream, see `mvcc::range_stream`.
+/// - For the pages of a list, see `mvcc::bookmark`.
 /// - For the reads that a command has left out of its response, see `mvcc::deferred`.
 pub fn query<T: Tables>(
     tables: &T,
@@ -196,6 +198,13 @@ pub fn query<T: Tables>(
         }
         access::check(tables, &caller, &request)?;
         permission::check_keys(tables, &caller, &request)?;
+    }
+    if let Request::Range(range) = &request
+        && !range.range_end.is_empty()
+        && let Some(bookmark) = bookmark::of_request(message).map_err(|_| Rejection::malformed())?
+    {
+        let next = bookmark::page(tables, answer, &view, range, bookmark)?;
+        return Ok(Answered { revision: view.header_revision(), next });
     }
     serve(tables, answer, view, &caller, &request)
 }

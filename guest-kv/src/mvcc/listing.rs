@@ -8,7 +8,8 @@
 //!
 //! A count at an earlier revision starts from the nearest revision for which the host remembers a
 //! count, and undoes the changes in between. What the host remembers affects only the cost, never
-//! the result.
+//! the result. If there are too many changes, the count visits the keys. `bookmark` spares all but one
+//! page of a list that visit.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -43,21 +44,19 @@ pub type VisitEntry<'v> = dyn FnMut(&[u8], Entry) -> ControlFlow<()> + 'v;
 
 /// Counts the keys of a span that are live at `at`.
 pub fn count<T: Tables>(tables: &T, view: &State, span: Span<'_>, at: Revision) -> u64 {
-    let Some(end) = span.end else {
-        return u64::from(entry_at(tables, view, span.key, at).is_some());
-    };
-    if let Some(count) = known_count(tables, view, span, at) {
-        return count;
-    }
-    let nearest = nearest_count(tables, view, span.key, end, at.main);
-    undo_changes(tables, span.key, end, at, nearest).unwrap_or_else(|| {
-        let mut count = 0;
-        let _ = visit(tables, view, span, at, PAGE_ROWS, &mut |_, _| {
-            count += 1;
-            ControlFlow::Continue(())
-        });
-        count
-    })
+    known_count(tables, view, span, at)
+        .or_else(|| count_by_undoing(tables, view, span, at, u64::MAX))
+        .unwrap_or_else(|| count_by_visit(tables, view, span, at))
+}
+
+/// Like `count`, at a cost that grows with the span.
+pub fn count_by_visit<T: Tables>(tables: &T, view: &State, span: Span<'_>, at: Revision) -> u64 {
+    let mut count = 0;
+    let _ = visit(tables, view, span, at, PAGE_ROWS, &mut |_, _| {
+        count += 1;
+        ControlFlow::Continue(())
+    });
+    count
 }
 
 /// Like `count`, but returns `None` unless the directory counts have the answer.
@@ -91,23 +90,31 @@ fn nearest_count<T: Tables>(
 
 /// Derives the count at `at` from a later one, by undoing the creations and deletions in
 /// between. No compaction has removed their rows, since `at` is readable. Returns `None` if
-/// visiting the keys is cheaper.
-fn undo_changes<T: Tables>(
+/// visiting the span's keys is cheaper, or visiting `budget` keys.
+pub fn count_by_undoing<T: Tables>(
     tables: &T,
-    start: &[u8],
-    end: &[u8],
+    view: &State,
+    span: Span<'_>,
     at: Revision,
-    later: PastCount,
+    budget: u64,
 ) -> Option<u64> {
+    let (start, end) = (span.key, span.end?);
+    let later = nearest_count(tables, view, start, end, at.main);
     let revisions = later.revision.saturating_sub(at.main as u64);
     if revisions == 0 && at.is_end() {
         return Some(later.rows);
     }
     let mut difference = 0;
     let revisions = (at, later.revision as i64);
-    visit_changes(tables, (start, end), revisions, later.rows, &mut |kv, is_deletion| {
-        difference += i64::from(is_deletion) - i64::from(kv.version == 1);
-    })?;
+    visit_changes(
+        tables,
+        (start, end),
+        revisions,
+        budget.min(later.rows),
+        &mut |kv, is_deletion| {
+            difference += i64::from(is_deletion) - i64::from(kv.version == 1);
+        },
+    )?;
     Some(later.rows.saturating_add_signed(difference))
 }
 

@@ -1,10 +1,11 @@
 //! The multi-version key-value store (etcd's server/storage/mvcc and server/etcdserver/txn).
 //!
 //! - Storage format: `revision`, `key_value`, `state`, `index`, `attachments`, `counters`, `usage`, `skips`.
-//! - Reads: `listing`, `range`, `range_stream`, `deferred`, `watch`.
+//! - Reads: `listing`, `range`, `bookmark`, `range_stream`, `deferred`, `watch`.
 //! - Writes: `write`, `txn`, `compaction`, `compaction_hash`.
 
 pub mod attachments;
+pub mod bookmark;
 pub mod compaction;
 pub mod compaction_hash;
 pub mod counters;

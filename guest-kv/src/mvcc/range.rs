@@ -32,20 +32,21 @@ const BATCH_BYTES: usize = 64 * 1024;
 pub enum Purpose {
     /// A RangeResponse, with the count of all keys in the span.
     Response,
-    /// One message of a RangeStream, which goes in key order and computes the total count itself.
-    StreamChunk,
+    /// A message of a RangeStream, or a page with a bookmark. If the result has a `next_key`, the caller
+    /// computes the count itself.
+    Chunk,
 }
 
 /// The result of a range, apart from the rows appended to the response.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RangeResult {
-    /// The number of keys in the span, ignoring limit and filters. For a stream chunk, the number
+    /// The number of keys in the span, ignoring limit and filters. For a chunk, the number
     /// of keys examined.
     pub count: i64,
     pub more: bool,
     /// The number of keys in the response.
     pub taken: i64,
-    /// For a stream chunk: the first key after it, if any.
+    /// For a chunk: the first key after it, if any.
     pub next_key: Option<Vec<u8>>,
 }
 
@@ -158,7 +159,7 @@ impl<T: Tables> RangeQuery<'_, '_, T> {
     fn total(&self, taken: i64, next: Option<&[u8]>) -> i64 {
         match (next, self.purpose) {
             (None, _) => taken,
-            (Some(_), Purpose::StreamChunk) => taken + 1,
+            (Some(_), Purpose::Chunk) => taken + 1,
             (Some(key), Purpose::Response) => {
                 let (tables, view, span) = (self.tables, self.view, self.request.span());
                 let rest = Span { key, end: span.end };

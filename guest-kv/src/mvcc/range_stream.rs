@@ -42,7 +42,7 @@ pub fn step<T: Tables>(
     }
 
     let begin = answer.length();
-    let mut found = range::range(tables, answer, view, &chunk, Purpose::StreamChunk)?;
+    let mut found = range::range(tables, answer, view, &chunk, Purpose::Chunk)?;
     let sent = step.sent_count.saturating_add(found.taken);
     let next_key = found.next_key.take().filter(|_| found.more);
     match next_key {

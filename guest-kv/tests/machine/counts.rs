@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
-use proto::instar::kv::RangeStreamStep;
 use proto::instar::kv::request::Kind;
+use proto::instar::kv::{Paged, RangeStreamStep, Request};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -137,6 +137,94 @@ fn paging_is_linear_while_keys_come_and_go() {
         for is_inside_batch in [false, true] {
             let cost = paging_cost(keys, is_inside_batch);
             assert!(cost < 6.0, "{cost} rows per key of {keys}; inside a batch: {is_inside_batch}");
+        }
+    }
+}
+
+/// Like `get`, for a host that has this bookmark, or none if it is empty. The page's own bookmark replaces it.
+fn get_page(store: &Store, range: RangeRequest, bookmark: &mut Vec<u8>) -> (RangeResponse, u64) {
+    let mut request = Request { kind: Some(etcd(|r| r.range = Some(range))) }.encode_to_vec();
+    request.extend(Paged { bookmark: Some(bookmark.clone().into()) }.encode_to_vec());
+    let before = store.tables.reads();
+    let (answered, body) = store.query_bytes(&request).expect("a response");
+    if let Some(next) = answered.next {
+        *bookmark = next;
+    }
+    (RangeResponse::decode(&body[..]).expect("a RangeResponse"), store.tables.reads() - before)
+}
+
+/// Changes a store that was filled with this many keys.
+type Burst = fn(&mut Store, usize);
+
+const BURSTS: [(&str, Burst); 4] = [
+    ("creations elsewhere", |store, keys| {
+        (0..keys).for_each(|number| store.put(&format!("/other/{number}"), "new"));
+    }),
+    ("creations in between", |store, keys| {
+        (0..keys).for_each(|number| store.put(&key(2 * number + 1), "new"));
+    }),
+    ("deletion of all", |store, keys| store.delete_range(&key(0), &key(2 * keys))),
+    ("replacement of all", |store, keys| {
+        store.delete_range(&key(0), &key(2 * keys));
+        (0..keys).for_each(|number| store.put(&key(2 * number + number % 2), "new"));
+    }),
+];
+
+/// The host knows no count at the list's revision, and `members` serve the pages in turn, each with its own
+/// bookmark. Without bookmarks, this would read at least 120 rows per key.
+#[test]
+fn paging_is_linear_after_any_number_of_changes() {
+    const KEYS: usize = 12_000;
+    for (name, burst) in BURSTS {
+        let mut store = filled(KEYS);
+        let at = revision(&store);
+        burst(&mut store, KEYS);
+        end_batch(&mut store);
+        for (members, most_per_key) in [(1, 10), (3, 30)] {
+            let (mut bookmarks, mut reads) = (vec![Vec::new(); members], 0);
+            let mut start = "/pods/".to_owned();
+            for (turn, listed) in (0..KEYS).step_by(PAGE_KEYS).enumerate() {
+                let (range_end, limit) = ("/pods0".into(), PAGE_KEYS as i64);
+                let range = RangeRequest { key: start.into(), range_end, limit, ..all_at(at) };
+                let (page, cost) = get_page(&store, range, &mut bookmarks[turn % members]);
+                assert_eq!(page.count as usize, KEYS - listed, "{name}");
+                let expected = Vec::from_iter((listed..listed + PAGE_KEYS).map(|it| key(2 * it)));
+                assert!(page.kvs.iter().map(|kv| &kv.key).eq(&expected), "{name}");
+                start = format!("{}\0", expected[PAGE_KEYS - 1]);
+                reads += cost as usize;
+            }
+            let per_key = reads / KEYS;
+            assert!(per_key < most_per_key, "{name}, {members} members: {per_key} rows per key");
+        }
+    }
+}
+
+/// The bookmark may be that of an earlier page, of a later one, or of another list.
+#[test]
+fn page_is_the_same_with_any_bookmark() {
+    let seed = number("INSTAR_SEED", rand::random());
+    println!("INSTAR_SEED={seed}");
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut store = filled(300);
+    let revisions = [(); 3].map(|()| {
+        (0..150).for_each(|_| random_txn(&mut store, &mut rng));
+        revision(&store)
+    });
+    let mut bookmark = Vec::new();
+    for _ in 0..100 {
+        let range_end = if rng.random() { "\0".to_owned() } else { key(500) };
+        let list = RangeRequest {
+            range_end: range_end.into(),
+            keys_only: rng.random(),
+            count_only: rng.random_bool(0.1),
+            min_mod_revision: if rng.random_bool(0.1) { 200 } else { 0 },
+            ..all_at(revisions[rng.random_range(0..3)])
+        };
+        for _ in 0..5 {
+            let (key, limit) = (key(rng.random_range(0..600)).into(), rng.random_range(1..40));
+            let range = RangeRequest { key, limit, ..list.clone() };
+            let (page, _) = get_page(&store, range.clone(), &mut bookmark);
+            assert_eq!(page, get(&store, range.clone()).0, "{range:?}");
         }
     }
 }

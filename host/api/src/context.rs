@@ -16,6 +16,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use super::access::Access;
 use super::auth::tokens::Tokens;
 use super::backend::MemberBackend;
+use super::bookmarks::Bookmarks;
 use super::clients::Clients;
 use super::grpc::message_budget::MessageBudget;
 use super::grpc::otel::Spans;
@@ -73,6 +74,7 @@ pub(crate) struct Service<C> {
     pub(crate) access: Arc<Access>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) live_queries: Arc<SharedQueries>,
+    pub(crate) bookmarks: Arc<Bookmarks>,
     pub(crate) console: Arc<Console>,
     /// The index of this thread.
     pub(crate) thread: usize,

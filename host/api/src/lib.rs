@@ -20,6 +20,7 @@ mod admin;
 mod admission;
 mod auth;
 mod backend;
+mod bookmarks;
 mod clients;
 mod connection;
 mod context;

@@ -220,6 +220,9 @@ pub const GATEWAY_BYTES_PER_FIELD: usize = 1 << 10;
 /// The least work that the state machine estimates for a key that a write may return. It counts at most 1,000
 /// keys of a range that a transaction reads, and eight times this work for a deleted key.
 pub const LISTED_KEY_WORK_BYTES: usize = 256;
+/// The bookmarks of paged lists: those of about the last 1,000 pages. A list whose bookmark is gone counts its
+/// remaining keys once more.
+pub const BOOKMARKS_BYTES: usize = 512 << 10;
 
 /// The keys of a plan that is larger than a request.
 pub const LARGE_PLAN_KEYS: u64 = 50_000;

@@ -26,6 +26,7 @@ use tokio::time::sleep;
 use super::access::Access;
 use super::auth::tokens::{TokenError, Tokens};
 use super::backend::Backend;
+use super::bookmarks::Bookmarks;
 use super::clients::Clients;
 use super::connection;
 use super::context::{Load, Service, ThreadRequest};
@@ -115,7 +116,8 @@ pub(crate) fn serve_with<C: Backend>(
     let connections = ConnectionLimit::of_process().limit;
     let clients = Arc::new(Clients::new(connections, settings.grpc.names_tenants));
     let (access, live_queries) = (Arc::<Access>::default(), Arc::<SharedQueries>::default());
-    let renewal_rounds = Arc::<RenewalRounds>::default();
+    let (renewal_rounds, bookmarks) =
+        (Arc::<RenewalRounds>::default(), Arc::<Bookmarks>::default());
     let console = start_console(&listeners, &settings);
     let export = settings.grpc.tracing.as_ref().map(Export::start).transpose()?;
     let (to_threads, load_requests): (_, Vec<_>) =
@@ -147,6 +149,7 @@ pub(crate) fn serve_with<C: Backend>(
             access: access.clone(),
             clients: clients.clone(),
             live_queries: live_queries.clone(),
+            bookmarks: bookmarks.clone(),
             console: console.clone(),
             thread: number,
             acceptor: acceptor.clone(),

@@ -39,6 +39,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "memory.rs",
     "module_writes.rs",
     "mvcc/attachments.rs",
+    "mvcc/bookmark.rs",
     "mvcc/compaction.rs",
     "mvcc/compaction/by_revision.rs",
     "mvcc/compaction_hash.rs",

@@ -1,6 +1,7 @@
 //! The KV service, and the hash and alarm methods of Maintenance. The state machine serves these
 //! requests. The host decodes only Compact, to know whether to wait, the field numbers of a put,
-//! and the key of a put or get, to know whether it is for a module (`mount`).
+//! the key of a put or get, to know whether it is for a module (`mount`), and a range of several keys, to
+//! know whether it is a page of a list (`bookmarks`).
 
 use std::pin::pin;
 
@@ -10,12 +11,15 @@ use instar_metrics::metrics;
 use instar_node::load::Stage;
 use instar_node::scheduler::WriteCost;
 use instar_runtime::{Admission, Route};
+use prost::Message;
 use proto::etcdserverpb::CompactionRequest;
+use proto::instar::kv::Paged;
 
 use super::checks::{check_metadata, check_stream_metadata};
-use super::request::{Request, query, read};
+use super::request::{Request, query, read, respond};
 use super::{mount, quota};
 use crate::backend::{KvBackend, ProcedureBackend};
+use crate::bookmarks::Page;
 use crate::context::Service;
 use crate::grpc::call::{Disconnected, Responder, unless_disconnected};
 use crate::grpc::decode::{decode, streamed};
@@ -106,13 +110,33 @@ async fn range<C: ProcedureBackend>(
     if admission.route == Route::Read {
         caller.account.time(Stage::Raft, pin!(service.backend.read_index())).await?;
     }
-    match mount::of_get(service, message) {
-        Some(mount) => Box::pin(mount::get(service, caller, mount, message)).await,
-        None => {
-            query(service, caller, request, Admission { route: Route::LocalRead, ..admission })
-                .await
-        }
+    if let Some(mount) = mount::of_get(service, message) {
+        return Box::pin(mount::get(service, caller, mount, message)).await;
     }
+    let admission = Admission { route: Route::LocalRead, ..admission };
+    if admission.heavy
+        && let Some(page) = Page::of(message)
+    {
+        return Box::pin(list_page(service, caller, page, request, admission)).await;
+    }
+    query(service, caller, request, admission).await
+}
+
+/// Serves a page of a list with the bookmark of an earlier page, and keeps the new bookmark.
+async fn list_page<C: KvBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    page: Page,
+    request: Bytes,
+    admission: Admission,
+) -> Result<Frame, Status> {
+    let paged = Paged { bookmark: Some(service.bookmarks.find(&page).unwrap_or_default()) };
+    let request = [&request[..], &paged.encode_to_vec()].concat().into();
+    let response = read(service, caller, request, admission).await?;
+    if let Some(bookmark) = response.next {
+        service.bookmarks.keep(page, bookmark);
+    }
+    Ok(respond(service, caller, response.revision, response.body).scheduled())
 }
 
 async fn alarm<C: KvBackend>(

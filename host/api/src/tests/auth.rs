@@ -64,9 +64,13 @@ impl FakeUsers {
         self.lock().request = request.clone();
     }
 
+    pub fn last_request(&self) -> Bytes {
+        self.lock().request.clone()
+    }
+
     /// The identity of the last request.
     fn caller(&self) -> kv::Asker {
-        kv::Asker::decode(self.lock().request.clone()).unwrap()
+        kv::Asker::decode(self.last_request()).unwrap()
     }
 
     pub fn query_local(&self, request: &[u8]) -> Result<Bytes, RequestError> {

@@ -389,7 +389,13 @@ impl KvBackend for Fake {
             kv::request::Kind::Etcd(etcd) if etcd.alarm.is_some() => {
                 Ok(ReadResponse { revision: 9, body: Bytes::new(), next: None })
             }
-            kv::request::Kind::Etcd(etcd) => Ok(self.range(etcd.range.unwrap_or_default()).await),
+            kv::request::Kind::Etcd(etcd) => {
+                let range = etcd.range.unwrap_or_default();
+                // A page's bookmark is the one that it got, followed by its key.
+                let given = kv::Paged::decode(request).unwrap().bookmark;
+                let next = given.map(|given| [given, range.key.clone()].concat().into());
+                Ok(ReadResponse { next, ..self.range(range).await })
+            }
             kv::request::Kind::RangeStreamStep(step) => Ok(self.range_stream(step).await),
             kv::request::Kind::HashKv(request) => {
                 let response = pb::HashKvResponse {

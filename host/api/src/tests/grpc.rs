@@ -29,6 +29,29 @@ async fn kv_service_responds() {
     running.server.stop(Duration::ZERO);
 }
 
+/// Each call has a connection of its own.
+#[tokio::test]
+async fn page_of_a_list_gets_the_bookmark_of_the_page_before() {
+    let running = start();
+    let cases = [
+        ("a", 0, 10, None),
+        ("b", 5, 10, Some("")),
+        ("c", 6, 10, Some("")),
+        ("d", 5, 10, Some("b")),
+        ("e", 5, 0, None),
+        ("f", 5, 10, Some("bd")),
+        ("g", 6, 10, Some("c")),
+    ];
+    for (key, revision, limit, expected) in cases {
+        let page = pb::RangeRequest { range_end: "z".into(), revision, limit, ..range(key) };
+        let response: pb::RangeResponse = call(running.address, RANGE, &page).await.message();
+        assert_eq!(response.kvs[0].key, key);
+        let paged = kv::Paged::decode(running.fake.users.last_request()).unwrap();
+        assert_eq!(paged.bookmark, expected.map(Bytes::from), "at {key}");
+    }
+    running.server.stop(Duration::ZERO);
+}
+
 #[tokio::test]
 async fn physical_compaction_waits() {
     let running = start();

@@ -11,6 +11,8 @@ use bytes::Bytes;
 use instar_env::mpsc::{Receiver, SyncSender};
 use instar_runtime::{CallError, LocalFailure, Machine, QueryError, QueryResponse, Rejection};
 use instar_storage::{StorageError, View};
+use prost::Message;
+use proto::instar::kv::Paged;
 use proto::instar::v1 as pb;
 
 use super::readable;
@@ -36,6 +38,17 @@ impl ShadowQuery {
         if queued + bytes > limits::SHADOW_QUERY_BYTES || queue.try_send(self).is_err() {
             shared.queued_query_bytes.fetch_sub(bytes, Ordering::Relaxed);
             shared.skipped_queries.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a client would notice no difference. A page of a list may come with or without a bookmark.
+    fn has_reply(&self, shadow: &Result<QueryResponse, Rejection>) -> bool {
+        let is_page = || Paged::decode(&self.request[..]).is_ok_and(|it| it.bookmark.is_some());
+        match (&self.reply, shadow) {
+            (Ok(active), Ok(shadow)) if active.next != shadow.next && is_page() => {
+                active.revision == shadow.revision && active.body == shadow.body
+            }
+            (active, shadow) => active == shadow,
         }
     }
 
@@ -79,7 +92,7 @@ pub(super) fn follow(machine: &Machine, queue: &Receiver<ShadowQuery>, shared: &
                 return;
             }
         };
-        let differs = reply.as_ref() != Ok(&query.reply);
+        let differs = !reply.as_ref().is_ok_and(|reply| query.has_reply(reply));
         let has_room =
             |report: &pb::ShadowReport| report.differences.len() < limits::SHADOW_DIFFERENCES;
         let is_described = differs && has_room(&shared.lock());
@@ -107,6 +120,23 @@ mod tests {
     use instar_storage::{State, in_memory};
 
     use super::*;
+
+    #[test]
+    fn continuations_are_compared_unless_they_are_bookmarks() {
+        let state = State::open(Path::new(""), &in_memory(), &with_host_tables(&[]));
+        let view = state.expect("a state").view();
+        let reply = |body: &'static str, next: Option<&'static str>| {
+            Ok(QueryResponse { revision: 1, body: body.into(), next: next.map(Bytes::from) })
+        };
+        for bookmark in [None, Some(Bytes::new())] {
+            let is_page = bookmark.is_some();
+            let request = Paged { bookmark }.encode_to_vec().into();
+            let query = ShadowQuery { view: view.clone(), request, reply: reply("a", Some("b")) };
+            assert!(query.has_reply(&reply("a", Some("b"))));
+            assert_eq!(query.has_reply(&reply("a", None)), is_page);
+            assert!(!query.has_reply(&reply("other", None)));
+        }
+    }
 
     #[test]
     fn queries_beyond_the_limits_are_skipped_and_counted() {
