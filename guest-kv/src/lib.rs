@@ -306,7 +306,7 @@ fn maintain<T: Tables>(tables: &mut T, state: State) {
 }
 
 fn lacks_permission_index<T: Tables>(tables: &T, state: State) -> bool {
-    state.auth_enabled && !permitted::is_current(tables, auth::revision(tables))
+    state.auth_enabled && !permitted::is_complete(tables, auth::revision(tables))
 }
 
 /// Runs one step of the migration from an older schema. Its progress is stored in the tables.

@@ -2,21 +2,30 @@
 //!
 //! A state machine keeps nothing in memory between requests, and sorting thousands of permissions
 //! for every request would cost many times more than the request itself. The check therefore
-//! searches the index in `permitted`, role by role. It loads all of the user's permissions only
-//! while that index is out of date.
+//! searches the index in `permitted`, role by role. For a user with many roles, it first tries the
+//! intervals that start just before the key (`by_key`). It loads all of the user's permissions only
+//! while the index is out of date.
+
+use std::range::Range;
 
 use crate::auth::intervals::{Access, Intervals};
-use crate::auth::{self, Role, User, permitted};
+use crate::auth::{self, ROOT, Role, by_key, permitted, role_names};
 use crate::rejection::Rejection;
 use crate::tables::Tables;
 use crate::wire::auth::Caller;
 use crate::wire::request::Span;
 
+/// `by_key` gets one try for this many roles of the user. If all tries fail, as for a denied key, they have added
+/// an eighth to the cost of searching each role.
+const ROLES_PER_TRY: usize = 8;
+
 /// One user's permissions. They are loaded on demand, as a request checks its keys.
 pub struct Grants {
     is_root: bool,
-    roles: Vec<String>,
+    roles: Roles,
     is_indexed: bool,
+    /// How many intervals to try in `by_key`; 0 while that is out of date.
+    tries: usize,
     /// For each kind of access, the permitted keys that are known.
     known: [Option<Intervals>; 2],
 }
@@ -29,12 +38,15 @@ impl Grants {
         if identity.auth_revision < revision {
             return Err(Rejection::old_auth_revision());
         }
-        let row = auth::user_row(tables, identity.user).ok_or_else(Rejection::permission_denied)?;
-        let user = User::expect(&row);
-        let is_root = user.is_root();
-        let roles = user.roles.iter().map(|role| (*role).to_owned()).collect();
+        let user_row =
+            auth::user_row(tables, identity.user).ok_or_else(Rejection::permission_denied)?;
+        let roles = Roles::new(user_row);
+        let is_root = roles.names().any(|role| role == ROOT.as_bytes());
         let is_indexed = !is_root && permitted::is_current(tables, revision);
-        Ok(Grants { is_root, roles, is_indexed, known: Default::default() })
+        let tries = roles.places.len() / ROLES_PER_TRY;
+        let has_copy = is_indexed && tries > 0 && by_key::is_current(tables, revision);
+        let tries = if has_copy { tries } else { 0 };
+        Ok(Grants { is_root, roles, is_indexed, tries, known: Default::default() })
     }
 
     /// If all keys of `span` are permitted, returns the end of a permitted interval that contains them.
@@ -49,18 +61,42 @@ impl Grants {
         let known = known.get_or_insert_default();
         while known.cover(span).is_none() {
             let gap = known.cover(Span { key: span.key, end: None }).unwrap_or(span.key);
-            let mut roles = self.roles.iter();
-            let (start, end) =
-                roles.find_map(|role| permitted::around(tables, role, access, gap))?;
+            let has_role = |name: &[u8]| self.roles.contains(name);
+            let in_role = |role| permitted::around(tables, role, access, gap);
+            let (start, end) = by_key::around(tables, access, gap, self.tries, has_role)
+                .or_else(|| self.roles.names().find_map(in_role))?;
             known.add(start, end);
         }
         known.cover(span)
     }
 }
 
-fn load(tables: &impl Tables, roles: &[String], access: Access) -> Intervals {
+/// The names of a user's roles. They stay in the user's row, because copying hundreds of them would cost more
+/// than the request.
+struct Roles {
+    user_row: Vec<u8>,
+    /// Where each name is in the row. The names ascend.
+    places: Vec<Range<usize>>,
+}
+
+impl Roles {
+    fn new(user_row: Vec<u8>) -> Roles {
+        let places = role_names(&user_row).filter_map(|name| user_row.subslice_range(name));
+        Roles { places: places.collect(), user_row }
+    }
+
+    fn names(&self) -> impl Iterator<Item = &[u8]> {
+        self.places.iter().map(|place| &self.user_row[*place])
+    }
+
+    fn contains(&self, name: &[u8]) -> bool {
+        self.places.binary_search_by(|place| self.user_row[*place].cmp(name)).is_ok()
+    }
+}
+
+fn load(tables: &impl Tables, roles: &Roles, access: Access) -> Intervals {
     let mut intervals = Intervals::default();
-    for row in roles.iter().filter_map(|role| auth::role_row(tables, role)) {
+    for row in roles.names().filter_map(|role| auth::role_row(tables, role)) {
         for permission in &Role::expect(&row).permissions {
             intervals.permit(permission, access);
         }
@@ -90,9 +126,16 @@ mod tests {
         }
     }
 
-    fn grants_of(roles: &[&str], is_indexed: bool) -> Grants {
-        let roles = roles.iter().map(|role| (*role).to_owned()).collect();
-        Grants { is_root: false, roles, is_indexed, known: Default::default() }
+    fn grants_of(roles: &[&str], is_indexed: bool, tries: usize) -> Grants {
+        let mut user_row = Vec::new();
+        roles.iter().for_each(|role| crate::wire::put_message(&mut user_row, 3, role.as_bytes()));
+        Grants {
+            is_root: false,
+            roles: Roles::new(user_row),
+            is_indexed,
+            tries,
+            known: Default::default(),
+        }
     }
 
     /// Tests every pair of permissions against every span, as a request's first and as a later one. Any
@@ -100,6 +143,8 @@ mod tests {
     #[test]
     fn span_is_covered_only_if_all_its_keys_are() {
         let mut tables = MemoryTables::default();
+        let permissions = vec![Permission { kind: READ_WRITE, key: b"a\0", range_end: b"\0" }];
+        Role { name: "not granted", permissions }.put(&mut tables);
         for (one, other) in
             all().into_iter().flat_map(|one| all().into_iter().map(move |it| (one, it)))
         {
@@ -110,8 +155,8 @@ mod tests {
             auth::bump_revision(&mut tables);
             permitted::step(&mut tables);
             assert_eq!(permitted::check(&tables, &[]), Ok(None));
-            let mut later = grants_of(&["one", "deleted", "other"], true);
-            let mut loaded = grants_of(&["one", "deleted", "other"], false);
+            let mut later = grants_of(&["deleted", "one", "other"], true, 1);
+            let mut loaded = grants_of(&["deleted", "one", "other"], false, 0);
             for (key, range_end) in all() {
                 let is_covered = |at: &[u8]| has(one.0, one.1, at) || has(other.0, other.1, at);
                 let expected = is_covered(key)
@@ -122,7 +167,9 @@ mod tests {
                             .all(|at| !has(key, range_end, at) || is_covered(at))
                     });
                 let span = Span::new(key, range_end);
-                for grants in [&mut grants_of(&["one", "other"], true), &mut later, &mut loaded] {
+                let [by_role, by_key] =
+                    &mut [0, 3].map(|it| grants_of(&["one", "other"], true, it));
+                for grants in [by_role, by_key, &mut later, &mut loaded] {
                     let covered = grants.cover(&tables, span, Access::Read).is_some();
                     assert_eq!(covered, expected, "{key:?} {range_end:?} of {one:?}, {other:?}");
                 }

@@ -9,11 +9,12 @@
 //! - `authUsers/<name>`: authpb.User.
 //! - `authRoles/<name>`: authpb.Role.
 //!
-//! Instar adds the permission index (see `permitted`) and the row `tokensEnded`, which holds the
+//! Instar adds the permission index (see `permitted` and `by_key`) and the row `tokensEnded`, which holds the
 //! auth revision (8 bytes) at which authentication was last disabled.
 //!
 //! Permission checks are in `permission`.
 
+mod by_key;
 mod grants;
 mod intervals;
 pub mod permission;
@@ -117,6 +118,16 @@ impl<'a> User<'a> {
     }
 }
 
+/// The role names in a user's row. For a user with many roles, this is much cheaper than decoding a [`User`].
+fn role_names(user_row: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut fields = Fields::new(user_row);
+    let next = move || fields.next().unwrap_or_else(|_| corrupt("invalid user in the meta table"));
+    std::iter::from_fn(next).filter_map(|field| match field {
+        (3, Content::Bytes(role)) => Some(role),
+        _ => None,
+    })
+}
+
 /// authpb.Role.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Role<'a> {
@@ -177,8 +188,8 @@ pub fn user_row<T: Tables>(tables: &T, name: &str) -> Option<Vec<u8>> {
     tables.get(META, &row_key(USERS, name), <[u8]>::to_vec)
 }
 
-pub fn role_row<T: Tables>(tables: &T, name: &str) -> Option<Vec<u8>> {
-    tables.get(META, &row_key(ROLES, name), <[u8]>::to_vec)
+pub fn role_row<T: Tables>(tables: &T, name: impl AsRef<[u8]>) -> Option<Vec<u8>> {
+    tables.get(META, &[ROLES, name.as_ref()].concat(), <[u8]>::to_vec)
 }
 
 /// Applies a change, validating it in etcd's order. Returns the new state; the response has only a

@@ -14,13 +14,14 @@ use std::ops::ControlFlow;
 use crate::auth::{self, User};
 use crate::mvcc::attachments::lease_key;
 use crate::mvcc::revision::number;
-use crate::mvcc::usage::Tenant;
+use crate::mvcc::usage::{self, Tenant};
 use crate::tables::{META, Tables, corrupt, prefix_end, scan_all};
 
 const NAMES: &[u8] = b"tenantName/";
 const OWNERS: &[u8] = b"tenantOwner/";
 const LEASES: &[u8] = b"tenantLease/";
 const PAGE_ROWS: u32 = 1000;
+const FEW_ROLES: usize = 4;
 
 pub fn named<T: Tables>(tables: &T, name: &str) -> Option<Tenant> {
     let prefix = tables.get(META, &[NAMES, name.as_bytes()].concat(), <[u8]>::to_vec)?;
@@ -38,7 +39,11 @@ pub fn remove_name<T: Tables>(tables: &mut T, tenant: &Tenant) {
 pub fn of_user<T: Tables>(tables: &T, name: &str) -> Option<Tenant> {
     let row = auth::user_row(tables, name)?;
     let user = User::expect(&row);
-    if user.is_root() { None } else { user.roles.iter().find_map(|role| named(tables, role)) }
+    // One search for any tenant may spare one for each role.
+    if user.is_root() || user.roles.len() > FEW_ROLES && !usage::has_tenants(tables) {
+        return None;
+    }
+    user.roles.iter().find_map(|role| named(tables, role))
 }
 
 /// The name of the tenant that owns a lease.

@@ -5,14 +5,16 @@
 //! multiplies the default length.
 
 use guest_kv::model::{self, NativeSubject};
+use guest_kv::tables::{META, Tables};
 use guest_kv::{Outcome, RequestLimits, Route};
 use prost::Message;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{
     AlarmRequest, AlarmType, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest,
-    AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserDeleteRequest,
-    AuthUserGrantRoleRequest, CompactionRequest, LeaseGrantRequest,
+    AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
+    AuthUserDeleteRequest, AuthUserGrantRoleRequest, CompactionRequest, LeaseGrantRequest,
+    RangeRequest,
 };
 use proto::instar::kv::request::Kind;
 use proto::instar::kv::{Also, Asker, AuthUser, AuthUserQuery, Identity, RangeStreamStep, Request};
@@ -246,4 +248,83 @@ fn reads_of_a_request_do_not_grow_with_the_permissions() {
         store.tables.reads() - before
     };
     assert_eq!(reads_with(300), reads_with(2));
+}
+
+fn change(store: &mut Store, kind: Kind) {
+    assert_eq!(rejection(apply(store, kind, &by_host())), None);
+}
+
+/// Adds a role that may read and write the keys under `team/NUMBER/`.
+fn add_team(store: &mut Store, number: usize, user: Option<&str>) {
+    let name = format!("team-{number}");
+    change(store, etcd(|r| r.auth_role_add = Some(AuthRoleAddRequest { name: name.clone() })));
+    let (key, range_end) = (format!("team/{number}/").into(), format!("team/{number}0").into());
+    let perm = Some(proto::authpb::Permission { perm_type: 2, key, range_end });
+    let grant = AuthRoleGrantPermissionRequest { name: name.clone(), perm };
+    change(store, etcd(|r| r.auth_role_grant_permission = Some(grant)));
+    if let Some(user) = user {
+        let grant = AuthUserGrantRoleRequest { user: user.to_owned(), role: name };
+        change(store, etcd(|r| r.auth_user_grant_role = Some(grant)));
+    }
+}
+
+/// A store in which bob has the roles of this many teams, and whose index of permissions is complete.
+fn store_with_teams(teams: usize) -> Store {
+    let mut store = store_with_auth();
+    change(&mut store, add_user("bob"));
+    (0..teams).for_each(|number| add_team(&mut store, number, Some("bob")));
+    store.finish_compaction();
+    store.check().expect("invariants hold");
+    store
+}
+
+/// Returns whether bob may put a key of the team and read it at a revision, and the rows that both read.
+fn bob_uses(store: &mut Store, team: usize) -> (bool, u64) {
+    let (bob, key) = (user("bob", auth_user(store, "bob").auth_revision), format!("team/{team}/a"));
+    let before = store.tables.reads();
+    let outcome = apply(store, etcd(|r| r.put = Some(put(&key, ""))), &bob);
+    let revision = outcome.revision as i64;
+    let get = RangeRequest { key: key.into(), revision, ..Default::default() };
+    let may_read = store.query_bytes(&encode_as(etcd(|r| r.range = Some(get)), &bob)).is_ok();
+    assert_eq!(outcome.response.is_ok(), may_read);
+    (may_read, store.tables.reads() - before)
+}
+
+/// The index of 600 teams takes several steps to build.
+#[test]
+fn reads_of_a_request_do_not_grow_with_the_roles() {
+    let (_, few) = bob_uses(&mut store_with_teams(10), 9);
+    let mut store = store_with_teams(600);
+    add_team(&mut store, 600, Some("bob"));
+    add_team(&mut store, 601, None);
+    assert_eq!(guest_kv::next_task(&store.tables), None);
+    store.check().expect("invariants hold");
+    for team in [0, 99, 599, 600] {
+        assert_eq!(bob_uses(&mut store, team), (true, few), "team {team}");
+    }
+    assert!(!bob_uses(&mut store, 601).0);
+}
+
+/// A state machine before 1.0.8 updates the index of permissions, but not its copy by key.
+#[test]
+fn outdated_copy_of_the_index_is_not_used_and_is_made_again() {
+    let mut store = store_with_teams(20);
+    let copy = store.tables.table(META).filter(|(key, _)| key.starts_with(b"permittedAtKey"));
+    let copy = Vec::from_iter(copy.map(|(key, value)| (key.to_vec(), value.to_vec())));
+    let (_, reads) = bob_uses(&mut store, 8);
+    let role = "team-9".to_owned();
+    change(&mut store, etcd(|r| r.auth_role_delete = Some(AuthRoleDeleteRequest { role })));
+    // The role returns with the same name, and without its permission.
+    let role = "team-9".to_owned();
+    change(&mut store, etcd(|r| r.auth_role_add = Some(AuthRoleAddRequest { name: role.clone() })));
+    let grant = AuthUserGrantRoleRequest { user: "bob".to_owned(), role };
+    change(&mut store, etcd(|r| r.auth_user_grant_role = Some(grant)));
+    copy.iter().for_each(|(key, value)| store.tables.put(META, key, value));
+
+    assert!(!bob_uses(&mut store, 9).0);
+    assert!(bob_uses(&mut store, 8).0);
+    assert_eq!(store.finish_compaction(), 1);
+    store.check().expect("invariants hold");
+    assert!(!bob_uses(&mut store, 9).0);
+    assert_eq!(bob_uses(&mut store, 8), (true, reads));
 }

@@ -15,6 +15,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "admission.rs",
     "applied.rs",
     "arena.rs",
+    "auth/by_key.rs",
     "auth/grants.rs",
     "auth/intervals.rs",
     "auth/mod.rs",
