@@ -3,7 +3,10 @@
 //! The checks match etcd's and run in the same order (server/etcdserver/api/v3rpc/key.go).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::BuildHasher;
 use std::ops::Bound;
+
+use rustc_hash::FxBuildHasher;
 
 use crate::auth::NAME_BYTES_MAX;
 use crate::mvcc::{txn, write_cost};
@@ -204,10 +207,18 @@ fn check_txn(txns: &Txns<'_>, position: usize, operations: i64) -> Result<(), Re
     Ok(())
 }
 
+/// A key that is ordered by its hash first. Wasm compares keys byte by byte, which is slow if they share a long
+/// prefix. No result depends on this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct HashedKey<'a> {
+    hash: u64,
+    key: &'a [u8],
+}
+
 /// The keys that a list of operations may write.
 #[derive(Default)]
 struct Writes<'a> {
-    puts: BTreeSet<&'a [u8]>,
+    puts: BTreeSet<HashedKey<'a>>,
     deletes: Intervals<'a>,
 }
 
@@ -233,15 +244,15 @@ fn check_overlaps<'a>(txns: &Txns<'a>, ops: &[Op<'a>]) -> Result<Writes<'a>, Rej
     }
     for op in ops {
         if let Op::Put(put) = op {
-            writes.add_put(put.key)?;
+            writes.add_put(HashedKey { hash: FxBuildHasher.hash_one(put.key), key: put.key })?;
         }
     }
     Ok(writes)
 }
 
 impl<'a> Writes<'a> {
-    fn add_put(&mut self, key: &'a [u8]) -> Result<(), Rejection> {
-        if self.deletes.contains(key) || !self.puts.insert(key) {
+    fn add_put(&mut self, put: HashedKey<'a>) -> Result<(), Rejection> {
+        if self.deletes.contains(put.key) || !self.puts.insert(put) {
             return Err(Rejection::duplicate_key());
         }
         Ok(())
@@ -250,10 +261,10 @@ impl<'a> Writes<'a> {
     #[inline(never)]
     fn add_branches(&mut self, then: Writes<'a>, otherwise: Writes<'a>) -> Result<(), Rejection> {
         for key in &then.puts {
-            self.add_put(key)?;
+            self.add_put(*key)?;
         }
         for key in otherwise.puts {
-            if !then.puts.contains(key) {
+            if !then.puts.contains(&key) {
                 self.add_put(key)?;
             }
         }

@@ -1,4 +1,4 @@
-//! Derived tables in memory: their rows (`row_set`, a B-tree of `node` and `leaf`), and the keys
+//! Derived tables in memory: their rows (`row_set`, a B-tree of `node`, `separators` and `leaf`), and the keys
 //! that changed recently (`key_changes`).
 //!
 //! A deleted key has two rows in the table of superseded revisions, which take twice the memory of the live
@@ -12,6 +12,7 @@ mod leaf;
 mod merge;
 mod node;
 mod row_set;
+mod separators;
 #[cfg(test)]
 mod tests;
 

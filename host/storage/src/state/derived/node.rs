@@ -11,6 +11,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::leaf::{Leaf, Packed, Part};
+use super::separators::Separators;
 use crate::tables::Visit;
 
 /// A leaf is split when it has more rows than this, or more bytes and at least two rows. Every
@@ -30,8 +31,7 @@ pub enum Node {
 
 #[derive(Debug, Clone)]
 pub struct Branch {
-    /// Rows with empty values.
-    separators: Leaf,
+    separators: Separators,
     /// Each child, with its row count.
     children: Vec<(Node, u64)>,
 }
@@ -42,8 +42,7 @@ pub type Sibling = (Vec<u8>, Node);
 impl Node {
     /// A branch with these children. The separator of the first is ignored.
     pub fn branch(children: &[Sibling]) -> Self {
-        let separators = children.iter().skip(1).map(|(key, _)| Part::Row(key, &[]));
-        let separators = Leaf::new(&separators.collect::<Vec<_>>());
+        let separators = Separators::new(children.iter().skip(1).map(|(key, _)| &key[..]));
         let children = children.iter().map(|(_, child)| (child.clone(), child.rows())).collect();
         Self::Branch(Arc::new(Branch { separators, children }))
     }
@@ -129,7 +128,7 @@ impl Node {
                     let moved = right.rows();
                     *rows -= moved;
                     branch.children.insert(at + 1, (right, moved));
-                    branch.separators.splice(at..at, Some((&separator, &[])));
+                    branch.separators.insert(at, &separator);
                 }
                 replaced
             }
@@ -215,9 +214,10 @@ impl Node {
     /// Asserts the invariants of a node whose keys must be from `lower` up to `upper`. With `only`,
     /// it descends only towards that key.
     pub fn assert_valid(&self, lower: &[u8], upper: Option<&[u8]>, only: Option<&[u8]>) {
+        // The keys of a leaf are checked like separators.
         let keys = match self {
-            Self::Leaf(leaf) => leaf,
-            Self::Packed(packed) => &packed.unpack(),
+            Self::Leaf(leaf) => &Separators::Short(leaf.clone()),
+            Self::Packed(packed) => &Separators::Short(packed.unpack()),
             Self::Branch(branch) => &branch.separators,
         };
         assert!((1..keys.len()).all(|at| keys.key(at - 1) < keys.key(at)), "keys do not ascend");
@@ -265,9 +265,9 @@ impl Node {
                 if padded(left.children.len() + right.children.len()) > BRANCH_CHILDREN {
                     return None;
                 }
-                let between = Part::Row(separator, &[]);
-                let separators =
-                    Leaf::new(&[all(&left.separators), between, all(&right.separators)]);
+                let [before, after] =
+                    [left, right].map(|it| it.separators.keys(0..it.separators.len()));
+                let separators = Separators::new(before.chain([separator]).chain(after));
                 let children = [&left.children[..], &right.children].concat();
                 Some(Self::Branch(Arc::new(Branch { separators, children })))
             }
@@ -286,7 +286,7 @@ impl Branch {
 
     /// The child in which a key belongs.
     fn position(&self, key: &[u8]) -> usize {
-        self.separators.find(key).map_or_else(|at| at, |at| at + 1)
+        self.separators.position(key)
     }
 
     /// After a deletion in a child: drops it if it is empty, or joins it with a neighbour.
@@ -303,7 +303,7 @@ impl Branch {
             return;
         }
         if !self.children.is_empty() {
-            self.separators.splice(left..left + 1, None);
+            self.separators.remove(left);
         }
     }
 }
@@ -314,8 +314,14 @@ pub fn fits(rows: usize, bytes: usize) -> bool {
 
 /// The shortest prefix of `right` that is above `left`.
 pub fn separator<'a>(left: &[u8], right: &'a [u8]) -> &'a [u8] {
-    let shared = left.iter().zip(right).take_while(|(left, right)| left == right).count();
-    &right[..=shared]
+    const CHUNK_BYTES: usize = 64;
+    let skipped = CHUNK_BYTES * shared(left.as_chunks::<CHUNK_BYTES>().0, right.as_chunks().0);
+    &right[..=skipped + shared(&left[skipped..], &right[skipped..])]
+}
+
+/// The length of the common prefix.
+fn shared<T: Eq>(left: &[T], right: &[T]) -> usize {
+    left.iter().zip(right).take_while(|(left, right)| left == right).count()
 }
 
 fn in_order(

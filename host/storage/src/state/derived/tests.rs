@@ -113,6 +113,30 @@ fn rows_match_a_map_while_it_grows_and_shrinks() {
     compare(&set, &model, &mut random);
 }
 
+/// Most keys share a prefix of about 1 KB, so branches have long separators, short ones, or both.
+#[test]
+fn rows_with_long_keys_match_a_map() {
+    let mut random = StdRng::seed_from_u64(seed());
+    let (mut set, mut model) = (RowSet::default(), Model::new());
+    for share_of_puts in [1.0, 0.8, 0.5, 0.0, 0.9, 0.0, 0.0] {
+        let (old_set, old_model) = (set.clone(), model.clone());
+        for _ in 0..500 {
+            let prefix = vec![1; [0, 1_020, 1_024][random.random_range(0..3)]];
+            let key = [prefix, key(&mut random)].concat();
+            if random.random_bool(share_of_puts) {
+                assert_eq!(set.put(&key, b"row"), model.insert(key, b"row".to_vec()).is_none());
+            } else if let Some((next, _)) = model.range(key..).next() {
+                let next = next.clone();
+                assert_eq!(set.delete(&next), model.remove(&next).is_some());
+            }
+        }
+        assert!(model.keys().all(|key| set.get(key, |_| ()).is_some()));
+        compare(&set, &model, &mut random);
+        compare(&old_set, &old_model, &mut random);
+        compare(&built(&old_model, &model, &mut random), &model, &mut random);
+    }
+}
+
 /// Each batch fills or empties a range, and changes scattered keys. Single changes in between
 /// rely on the shape of the tree.
 #[test]
