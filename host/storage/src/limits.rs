@@ -34,13 +34,18 @@ pub const FULL_DISK_QUEUE_BYTES: usize = 128 << 20;
 pub const STATE_CACHE_BYTES: usize = 48 << 20;
 /// Within its bounds, that cache is the size of the file divided by this: enough for all branch pages.
 pub const STATE_CACHE_DIVISOR: u64 = 64;
-/// The index pages that are cached for lists of large values, at up to 5 KiB each. They cover about
-/// a gigabyte of values.
+/// The branch pages of 4 KiB that are cached for reads that bypass redb. They cover about a gigabyte of large
+/// values, or two million small rows.
 pub const DIRECT_READ_BRANCHES: usize = 1_024;
-/// The blocks whose place in the file is cached for such lists, at 48 bytes each.
+/// The blocks whose place in the file is cached for such reads, at 48 bytes each.
 pub const DIRECT_READ_LOCATIONS: usize = 1 << 16;
 /// A read bypasses redb's cache once it has read this much of large values.
 pub const DIRECT_READ_FROM_BYTES: usize = 128 << 10;
+/// A list bypasses redb's cache for `DIRECT_READ_ROWS` rows if a sample of rows has missed it so many times. A
+/// miss costs about three reads that bypass the cache, and a hit half of one.
+pub const DIRECT_READ_SAMPLE_ROWS: u32 = 8;
+pub const DIRECT_READ_SAMPLE_MISSES: u32 = 4;
+pub const DIRECT_READ_ROWS: u32 = 256;
 /// A batch with at most this many rows goes to the write buffer instead of the file.
 pub const SMALL_BATCH_ROWS: usize = 64;
 /// The capacity of the write buffer, in rows and in bytes of keys and values.

@@ -5,6 +5,7 @@ mod blocks;
 mod budget;
 mod cache;
 mod catalog;
+mod checkpointed;
 mod data_dir;
 mod defragment;
 mod faults;

@@ -25,6 +25,7 @@
 
 pub(crate) mod blocks;
 pub(crate) mod catalog;
+pub(crate) mod checkpointed;
 pub(crate) mod chunk;
 pub(crate) mod file_rows;
 pub(crate) mod meta;

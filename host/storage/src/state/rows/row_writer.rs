@@ -5,6 +5,7 @@ use std::ops::Bound;
 use redb::{ReadableTable, TableDefinition, WriteTransaction};
 
 use super::blocks::{BlockWriter, Marker, Packing};
+use super::checkpointed::LowestKeys;
 use super::value::{Row, Value};
 use crate::limits;
 use crate::state::file::database::{META, failed, table_name};
@@ -62,6 +63,8 @@ pub(crate) struct RowWriter<'t> {
     pub(crate) rewritten_bytes: usize,
     /// The rows and records that were deleted or overwritten, before compression.
     pub(crate) freed_bytes: usize,
+    /// Every method that changes a durable table must note its keys here.
+    pub(crate) lowest_keys: LowestKeys,
 }
 
 impl<'t> RowWriter<'t> {
@@ -92,6 +95,7 @@ impl<'t> RowWriter<'t> {
             blocks,
             rewritten_bytes: 0,
             freed_bytes: 0,
+            lowest_keys: LowestKeys::default(),
         })
     }
 
@@ -99,8 +103,11 @@ impl<'t> RowWriter<'t> {
     pub(crate) fn write<'a>(
         &mut self,
         table: TableId,
-        rows: impl Iterator<Item = Row<'a>>,
+        rows: impl Iterator<Item = Row<'a>> + Clone,
     ) -> Result<(), StorageError> {
+        if let Some(lowest) = rows.clone().map(|(key, _)| key).min() {
+            self.lowest_keys.note(table, lowest);
+        }
         self.totals = self.write_named(&table_name(table), rows, self.totals, BlockWriter::add)?;
         Ok(())
     }
@@ -149,10 +156,13 @@ impl<'t> RowWriter<'t> {
         keys: impl Iterator<Item = &'a [u8]>,
         work_bytes: usize,
     ) -> Result<Option<&'a [u8]>, StorageError> {
+        let mut keys = keys.peekable();
+        if let Some(first) = keys.peek() {
+            self.lowest_keys.note(table, first);
+        }
         let name = table_name(table);
         let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
         let mut table = self.transaction.open_table(definition).map_err(failed)?;
-        let mut keys = keys.peekable();
         let mut work = 0;
         while work < work_bytes
             && let Some(&first) = keys.peek()
@@ -256,6 +266,10 @@ impl<'t> RowWriter<'t> {
         bound: Bound<&[u8]>,
         rows: impl Iterator<Item = (&'a [u8], Value<'a>)>,
     ) -> Result<(), StorageError> {
+        let mut rows = rows.peekable();
+        if let Some((first, _)) = rows.peek() {
+            self.lowest_keys.note(table, first);
+        }
         let name = table_name(table);
         let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
         let mut table = self.transaction.open_table(definition).map_err(failed)?;

@@ -7,6 +7,7 @@ use instar_env::mpsc::SyncSender;
 use redb::{ReadTransaction, ReadableDatabase, TableDefinition};
 
 use super::blocks::{BlockReader, Blocks, Marker, open_blocks};
+use super::checkpointed::Checkpointed;
 use super::file_rows::{FileRows, Rows};
 use super::removals::{self, Removals};
 use super::row_writer::Contents;
@@ -17,6 +18,12 @@ use crate::state::file::database::{FILE, failed, table_name};
 use crate::state::file::pages::VerifiedFile;
 use crate::state::file::size::Totals;
 use crate::tables::{TableId, TableKind, TableSpec};
+
+/// What the writer knows of a transaction, and passes to its readers.
+pub(crate) struct Known {
+    pub(crate) removals: Removals,
+    pub(crate) checkpointed: Checkpointed,
+}
 
 /// A read transaction on the state file. All views until the next flush of the write buffer share
 /// it.
@@ -29,6 +36,7 @@ pub(crate) struct Stored {
     /// The table whose deleted rows `removals` lists.
     keys: Option<TableId>,
     pub(crate) removals: Removals,
+    checkpointed: Checkpointed,
     /// The totals of the rows, counting each value at its stored size, whether plain or compressed.
     pub(crate) totals: Totals,
     pub(crate) file: VerifiedFile,
@@ -39,12 +47,12 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    /// Starts to read the file as it is now. Reads `removals` from the file if they are not given.
+    /// Starts to read the file as it is now. `known` is `None` for a file that was just opened.
     pub(crate) fn new(
         database: &GuardedDatabase,
         specs: &[TableSpec],
         contents: &Contents,
-        removals: Option<Removals>,
+        known: Option<Known>,
         in_use: &SyncSender<Infallible>,
         budget: &DiskBudget,
     ) -> Result<Arc<Self>, StorageError> {
@@ -57,9 +65,12 @@ impl Stored {
         let blocks = marker
             .map(|marker| Ok::<_, StorageError>((marker, open_blocks(&transaction)?)))
             .transpose()?;
-        let removals = match removals {
-            Some(removals) => removals,
-            None => Removals::load(&transaction, BlockReader::new(blocks.as_ref(), &file))?,
+        let Known { removals, checkpointed } = match known {
+            Some(known) => known,
+            None => Known {
+                removals: Removals::load(&transaction, BlockReader::new(blocks.as_ref(), &file))?,
+                checkpointed: Checkpointed::default(),
+            },
         };
         let keys = removals::table_of(specs);
         let pin = budget.pins().pin();
@@ -69,6 +80,7 @@ impl Stored {
             blocks,
             keys,
             removals,
+            checkpointed,
             totals,
             file,
             budget: budget.clone(),
@@ -79,6 +91,10 @@ impl Stored {
 
     pub(crate) fn removals(&self) -> &Removals {
         &self.removals
+    }
+
+    pub(crate) fn known(&self) -> Known {
+        Known { removals: self.removals.clone(), checkpointed: self.checkpointed.clone() }
     }
 
     pub(crate) fn transaction(&self) -> &ReadTransaction {
@@ -98,7 +114,13 @@ impl Stored {
 
     pub(crate) fn table(&self, table: TableId) -> Result<FileRows<'_>, StorageError> {
         let has_removals = self.keys == Some(table) && !self.removals.is_empty();
-        Ok(FileRows { rows: self.open(table)?, removals: has_removals.then_some(&self.removals) })
+        Ok(FileRows {
+            table,
+            rows: self.open(table)?,
+            removals: has_removals.then_some(&self.removals),
+            file: &self.file,
+            checkpointed: &self.checkpointed,
+        })
     }
 
     fn open(&self, table: TableId) -> Result<&Rows, StorageError> {

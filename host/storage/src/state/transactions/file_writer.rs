@@ -21,10 +21,11 @@ use crate::state::file::catch_panic::{GuardedDatabase, guarded, unguarded};
 use crate::state::file::database::{FILE, META, failed};
 use crate::state::pending::buffered_rows::Layer;
 use crate::state::pending::spill::Spilled;
+use crate::state::rows::checkpointed::Checkpointed;
 use crate::state::rows::meta::{PEAK_BYTES, write_applied_state};
 use crate::state::rows::removals::{self, Removals};
 use crate::state::rows::row_writer::{Contents, RowWriter};
-use crate::state::rows::stored::Stored;
+use crate::state::rows::stored::{Known, Stored};
 use crate::state::rows::value::{Row, Value};
 use crate::{
     AppliedState, DiskBudget, StateFormat, StorageError, TableId, TableKind, TableSpec, limits,
@@ -49,6 +50,7 @@ pub(crate) enum Write {
 pub(crate) struct FileWriter {
     contents: Contents,
     removals: Removals,
+    checkpointed: Checkpointed,
     /// The highest total size of rows that the file has held.
     peak_bytes: u64,
 }
@@ -113,7 +115,8 @@ impl FileWriter {
         peak_bytes: u64,
     ) -> Result<Receiver<Self>, StorageError> {
         let (sender, receiver) = mpsc::sync_channel(1);
-        sender.send(Self { contents, removals, peak_bytes }).map_err(failed)?;
+        let checkpointed = Checkpointed::default();
+        sender.send(Self { contents, removals, checkpointed, peak_bytes }).map_err(failed)?;
         Ok(receiver)
     }
 
@@ -147,6 +150,7 @@ impl FileWriter {
             let replaced_bytes = TRANSACTION_BYTES + writer.rewritten_bytes + writer.freed_bytes;
             budget.pins().note_replaced(replaced_bytes as u64);
         }
+        self.checkpointed.add(&writer.lowest_keys);
         self.contents = writer.finish()?;
         self.peak_bytes = self.peak_bytes.max(self.contents.totals.bytes);
         let Self { contents, peak_bytes, .. } = *self;
@@ -156,8 +160,14 @@ impl FileWriter {
         }
         write_applied_state(&transaction, applied_state)?;
         transaction.commit().map_err(failed)?;
-        let removals = Some(self.removals.clone());
-        let stored = Stored::new(database, specs, &contents, removals, &job.in_use, budget)?;
+        if is_durable {
+            self.checkpointed = Checkpointed::new(database.pages());
+        }
+        let known = Some(Known {
+            removals: self.removals.clone(),
+            checkpointed: self.checkpointed.clone(),
+        });
+        let stored = Stored::new(database, specs, &contents, known, &job.in_use, budget)?;
         Ok(Written { stored, contents, peak_bytes, rewritten_bytes })
     }
 

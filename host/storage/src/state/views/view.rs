@@ -381,9 +381,7 @@ impl Tables for View {
     ) -> Result<u64, StorageError> {
         let Some(bounds) = bounds(start, end) else { return Ok(0) };
         match self.table(table)? {
-            Open::Durable(rows, buffer) => {
-                self.stored.read(|| rows.count(&self.stored.file, buffer, bounds, limit))
-            }
+            Open::Durable(rows, buffer) => self.stored.read(|| rows.count(buffer, bounds, limit)),
             Open::Derived(derived) => Ok(derived.rows.count(start, end)),
         }
     }
@@ -399,8 +397,7 @@ impl Tables for View {
         else {
             return request.by_scan(self, table);
         };
-        let unresolved = || BlockReader::new(None, &self.stored.file);
-        let below = &mut |visit: Visit<'_>| rows.scan(unresolved(), bounds, false, visit);
+        let below = &mut |visit: Visit<'_>| rows.scan_directly(request.start, bounds.1, visit);
         let first_buffered = buffer.first();
         let mut values = self.stored.values();
         let mut checksum = Checksum::default();
@@ -447,7 +444,7 @@ impl Tables for View {
         let keys = keys.chunks_exact(key_length.max(1));
         match self.table(table)? {
             Open::Durable(rows, buffer) => {
-                self.stored.read(|| rows.get_stepping(self.stored.values(), buffer, keys, visit))
+                self.stored.read(|| rows.get_many(self.stored.values(), buffer, keys, visit))
             }
             Open::Derived(_) => get_each(self, table, keys, visit),
         }

@@ -215,12 +215,12 @@ impl State {
     pub(crate) fn read_file(&mut self) -> Result<(), StorageError> {
         assert!(self.queue.is_empty(), "the file is being written");
         let Self { file, specs, flushed, budget, .. } = self;
-        let removals = Some(flushed.stored.removals().clone());
+        let known = Some(flushed.stored.known());
         flushed.stored = Stored::new(
             &file.database,
             specs,
             &flushed.contents,
-            removals,
+            known,
             &file.usage.in_use,
             budget,
         )?;

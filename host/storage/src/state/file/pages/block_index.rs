@@ -7,10 +7,10 @@ use parking_lot::Mutex;
 
 use super::format::PageRef;
 
-/// The children of a branch, each with the highest block number that it may hold.
-pub(super) type Branch = Arc<[(u64, PageRef)]>;
+/// A branch page that has been verified.
+pub(super) type Branch = Arc<[u8]>;
 
-/// What readers have learned of the table of blocks. It may be outdated.
+/// What readers have learned of the file's tables. It may be outdated.
 #[derive(Default)]
 pub(super) struct BlockIndex {
     /// The branches that were read recently, by checksum.

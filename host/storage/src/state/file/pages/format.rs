@@ -127,23 +127,15 @@ pub struct Child<'a> {
 
 /// Verifies a page and returns its children. Returns `None` if the checksum does not match.
 pub fn verify(page: &[u8], checksum: u64, tree: Tree) -> Option<Vec<Child<'_>>> {
-    let count = usize::from(u16::from_le_bytes(*page.get(2..)?.first_chunk()?));
+    let count = count(page)?;
     let is_intact = |end: usize| page.get(..end).is_some_and(|it| xxh3_128(it) as u64 == checksum);
     match page[0] {
         BRANCH => {
-            let numbers = 8 + 16 * (count + 1);
-            let ends = numbers + 8 * (count + 1);
-            let keys = Fields::new(page, tree.key_bytes, ends, ends + table(tree.key_bytes, count));
-            if !is_intact(keys.end(count.checked_sub(1)?)?) {
+            let branch = Branch::new(page, tree, count);
+            if !is_intact(branch.keys.end(count.checked_sub(1)?)?) {
                 return None;
             }
-            let child = |n: usize| {
-                let key = if n < count { Some(keys.get(n)?) } else { None };
-                let number = u64_at(page, numbers + 8 * n)?;
-                let checksum = u64_at(page, 8 + 16 * n)?;
-                Some(Child { key, page: PageRef::new(number, checksum, tree)? })
-            };
-            (0..=count).map(child).collect()
+            (0..=count).map(|n| branch.child(n)).collect()
         }
         LEAF => {
             let last = count.checked_sub(1)?;
@@ -168,6 +160,75 @@ pub fn only_row(page: &[u8], checksum: u64, tree: Tree) -> Option<(&[u8], Range<
     verify(page, checksum, tree)?;
     let (keys, values) = leaf_fields(page, tree, 1)?;
     Some((keys.get(0)?, values.start..values.end(0)?))
+}
+
+/// Whether a verified page is a branch, and not a leaf.
+pub fn is_branch(page: &[u8]) -> bool {
+    page.first() == Some(&BRANCH)
+}
+
+/// The child of a verified branch in which a key belongs. The tree's keys must be in byte order.
+pub fn child_for<'a>(page: &'a [u8], tree: Tree, key: &[u8]) -> Option<Child<'a>> {
+    let branch = Branch::new(page, tree, count(page)?);
+    branch.child(branch.keys.position(branch.count, key)?)
+}
+
+/// A branch with `count` keys, and one child more.
+struct Branch<'a> {
+    page: &'a [u8],
+    tree: Tree,
+    count: usize,
+    /// The offset of the children's page numbers.
+    numbers: usize,
+    keys: Fields<'a>,
+}
+
+impl<'a> Branch<'a> {
+    fn new(page: &'a [u8], tree: Tree, count: usize) -> Self {
+        let numbers = 8 + 16 * (count + 1);
+        let ends = numbers + 8 * (count + 1);
+        let keys = Fields::new(page, tree.key_bytes, ends, ends + table(tree.key_bytes, count));
+        Self { page, tree, count, numbers, keys }
+    }
+
+    fn child(&self, n: usize) -> Option<Child<'a>> {
+        let key = if n < self.count { Some(self.keys.get(n)?) } else { None };
+        let number = u64_at(self.page, self.numbers + 8 * n)?;
+        let checksum = u64_at(self.page, 8 + 16 * n)?;
+        Some(Child { key, page: PageRef::new(number, checksum, self.tree)? })
+    }
+}
+
+/// The rows of a verified leaf, whose keys must be in byte order.
+pub struct Leaf<'a> {
+    count: usize,
+    keys: Fields<'a>,
+    values: Fields<'a>,
+    /// The highest key that belongs in it, or `None` for the last leaf of its tree.
+    pub highest_key: Option<&'a [u8]>,
+}
+
+impl<'a> Leaf<'a> {
+    pub fn new(page: &'a [u8], tree: Tree, highest_key: Option<&'a [u8]>) -> Option<Self> {
+        let count = count(page)?;
+        let (keys, values) = leaf_fields(page, tree, count)?;
+        Some(Self { count, keys, values, highest_key })
+    }
+
+    /// The number of rows below a key.
+    pub fn position(&self, key: &[u8]) -> Option<usize> {
+        self.keys.position(self.count, key)
+    }
+
+    /// Returns `None` after the last row.
+    pub fn row(&self, n: usize) -> Option<(&'a [u8], &'a [u8])> {
+        if n < self.count { Some((self.keys.get(n)?, self.values.get(n)?)) } else { None }
+    }
+}
+
+/// The number of keys in a page.
+fn count(page: &[u8]) -> Option<usize> {
+    Some(usize::from(u16::from_le_bytes(*page.get(2..)?.first_chunk()?)))
 }
 
 /// The keys and the values of a leaf with `count` rows.
@@ -221,6 +282,20 @@ impl<'a> Fields<'a> {
     fn get(&self, n: usize) -> Option<&'a [u8]> {
         let start = if n == 0 { self.start } else { self.end(n - 1)? };
         self.page.get(start..self.end(n)?)
+    }
+
+    /// How many of the first `count` fields are below `key`. The fields must ascend.
+    fn position(&self, count: usize, key: &[u8]) -> Option<usize> {
+        let (mut low, mut high) = (0, count);
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.get(middle)? < key {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        Some(low)
     }
 }
 

@@ -15,6 +15,7 @@ mod block_index;
 mod direct;
 pub(crate) mod format;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
@@ -46,6 +47,7 @@ struct Inner {
     /// overwritten.
     commit: Mutex<Commit>,
     block_index: BlockIndex,
+    cache_misses: AtomicU64,
     damage: OnceLock<StorageError>,
     listener: Mutex<Option<DamageListener>>,
 }
@@ -84,6 +86,7 @@ impl VerifiedFile {
             expected: Mutex::default(),
             commit: Mutex::new(commit),
             block_index: BlockIndex::default(),
+            cache_misses: AtomicU64::new(0),
             damage: OnceLock::new(),
             listener: Mutex::default(),
         };
@@ -94,6 +97,11 @@ impl VerifiedFile {
     /// The underlying file, without verification.
     pub fn unverified(&self) -> &WriteBehindFile {
         &self.0.file
+    }
+
+    /// The number of pages that redb has read so far, on any thread.
+    pub(crate) fn cache_misses(&self) -> u64 {
+        self.0.cache_misses.load(Ordering::Relaxed)
     }
 
     /// The first damage that was found.
@@ -187,6 +195,7 @@ impl Backend for VerifiedFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.cache_misses.fetch_add(1, Ordering::Relaxed);
         let damage = match self.0.file.read(offset, out) {
             // redb reads the header only when it opens the file, and `open` has checked it.
             Ok(()) if offset == 0 || self.0.is_intact(offset, out) => return Ok(()),
