@@ -10,7 +10,7 @@
 
 use std::ops::ControlFlow;
 
-use crate::mvcc::compaction_hash::{CASTAGNOLI, CompactionHash};
+use crate::mvcc::compaction_hash::{CASTAGNOLI, CompactionHash, checksum, concatenate};
 use crate::mvcc::index;
 use crate::mvcc::key_value::KeyValue;
 use crate::mvcc::listing;
@@ -23,6 +23,7 @@ use crate::wire::request::{HashKv, Span};
 
 /// Rows per scan.
 const PAGE_ROWS: u32 = 1000;
+const PAGE_BYTES: u32 = 1 << 20;
 
 const KEY_TABLE_NAME: &[u8] = b"key";
 
@@ -60,19 +61,22 @@ pub fn hash_kv<T: Tables>(
     Ok(out)
 }
 
-/// Returns the body of a HashResponse, covering all durable tables.
+/// Returns the body of a HashResponse, covering all durable tables. The host hashes the rows, so that they
+/// are not copied into the state machine.
 pub fn hash<T: Tables>(tables: &T) -> Vec<u8> {
-    let mut digest = CASTAGNOLI.digest();
+    let mut crc = 0;
     for description in DESCRIPTIONS.iter().filter(|d| d.kind == TableKind::Durable) {
-        digest.update(description.name.as_bytes());
-        let _ = scan_all(tables, description.table, &[], &[], PAGE_ROWS, &mut |key, value| {
-            digest.update(key);
-            digest.update(value);
-            ControlFlow::Continue(())
-        });
+        let name = description.name.as_bytes();
+        crc = concatenate(crc, CASTAGNOLI.checksum(name), name.len() as u64);
+        let mut next = Some(Vec::new());
+        while let Some(start) = next {
+            let part = checksum(tables, description.table, &start, &[], PAGE_ROWS, PAGE_BYTES);
+            crc = concatenate(crc, part.crc, part.bytes);
+            next = part.next;
+        }
     }
     let mut out = Vec::new();
-    wire::put_int64(&mut out, 2, i64::from(digest.finalize()));
+    wire::put_int64(&mut out, 2, i64::from(crc));
     out
 }
 
@@ -119,4 +123,33 @@ fn horizon<T: Tables>(tables: &T, state: &State, revision: i64) -> i64 {
 
 fn is_newest<T: Tables>(tables: &T, key: &[u8], at: Revision, horizon: i64) -> bool {
     index::successor(tables, key, at).is_none_or(|successor| successor.main > horizon)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::MemoryTables;
+    use crate::tables::{LEASE, META};
+
+    #[test]
+    fn hash_in_parts_is_the_crc_of_all_names_and_rows() {
+        let mut tables = MemoryTables::default();
+        for number in 0..2 * PAGE_ROWS + 1 {
+            tables.put(KEY, &number.to_be_bytes(), &number.to_le_bytes());
+        }
+        tables.put(META, b"large", &vec![7; PAGE_BYTES as usize]);
+        tables.put(META, b"later", b"");
+        tables.put(LEASE, b"lease", b"row");
+        let mut digest = CASTAGNOLI.digest();
+        for description in DESCRIPTIONS.iter().filter(|it| it.kind == TableKind::Durable) {
+            digest.update(description.name.as_bytes());
+            for (key, row) in tables.table(description.table) {
+                digest.update(key);
+                digest.update(row);
+            }
+        }
+        let mut expected = Vec::new();
+        wire::put_int64(&mut expected, 2, i64::from(digest.finalize()));
+        assert_eq!(hash(&tables), expected);
+    }
 }

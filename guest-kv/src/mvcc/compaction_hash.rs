@@ -70,7 +70,7 @@ impl CompactionHash {
     /// Hashes the next rows, and stops after `rows` rows or `bytes` bytes.
     pub fn advance<T: Tables>(&mut self, tables: &T, rows: u32, bytes: u32) {
         let end = Revision::end_of(self.revision).tombstone_key();
-        let part = checksum(tables, &self.next, &end, rows, bytes);
+        let part = checksum(tables, KEY, &self.next, &end, rows, bytes);
         self.crc = concatenate(self.crc, part.crc, part.bytes);
         self.bytes += part.bytes;
         self.next = part.next.unwrap_or_default();
@@ -108,18 +108,18 @@ impl CompactionHash {
     }
 }
 
-/// Calls [`Tables::checksum`] for the `key` table, and falls back to a scan if `tables` does not
-/// implement it.
+/// Calls [`Tables::checksum`], and falls back to a scan if `tables` does not implement it.
 pub fn checksum<T: Tables>(
     tables: &T,
+    table: Table,
     start: &[u8],
     end: &[u8],
     rows: u32,
     bytes: u32,
 ) -> Checksum {
-    match tables.checksum(KEY, start, end, rows, bytes) {
+    match tables.checksum(table, start, end, rows, bytes) {
         Some(checksum) => checksum,
-        None => checksum_by_scan(tables, KEY, start, end, rows, bytes),
+        None => checksum_by_scan(tables, table, start, end, rows, bytes),
     }
 }
 
@@ -150,7 +150,7 @@ pub fn checksum_by_scan<T: Tables>(
 ///
 /// A CRC is the remainder of a polynomial division, so appending a byte multiplies the first one by
 /// x^8. The power is computed by repeated squaring.
-fn concatenate(mut first: u32, second: u32, mut second_bytes: u64) -> u32 {
+pub fn concatenate(mut first: u32, second: u32, mut second_bytes: u64) -> u32 {
     let mut power = 1 << (31 - 8);
     while second_bytes > 0 {
         if second_bytes & 1 == 1 {

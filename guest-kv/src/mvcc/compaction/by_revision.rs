@@ -41,7 +41,7 @@ pub fn start<T: Tables>(tables: &T, cursor: &[u8], revision: i64, rows: u32) -> 
     let kept = State::read(tables).revision.abs_diff(revision);
     let is_one_step = || {
         let rows = rows.div_ceil(REMOVED_ROWS_PER_ROW);
-        compaction_hash::checksum(tables, &start, &end, rows, STEP_BYTES as u32).next.is_none()
+        compaction_hash::checksum(tables, KEY, &start, &end, rows, STEP_BYTES as u32).next.is_none()
     };
     if kept / KEPT_ROWS_PER_ROW >= revision.abs_diff(first) || (kept > 0 && is_one_step()) {
         Some(start.to_vec())

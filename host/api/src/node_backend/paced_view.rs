@@ -6,7 +6,10 @@ use std::sync::Arc;
 
 use instar_node::scheduler::{Interrupted, Read, Unsent};
 use instar_runtime::QueryError;
-use instar_storage::{PastCount, StorageError, TableId, TableKind, Tables, View, VisitValue};
+use instar_storage::{
+    Checksum, ChecksumRequest, PastCount, StorageError, TableId, TableKind, Tables, View,
+    VisitValue,
+};
 use parking_lot::Mutex;
 
 use crate::limits;
@@ -116,6 +119,19 @@ impl Tables for PacedView {
                 amount.rows = rows as usize;
             }
             Ok(rows)
+        })
+    }
+
+    /// The request limits the rows, so it need not be split.
+    fn checksum(
+        &self,
+        table: TableId,
+        request: &ChecksumRequest<'_>,
+    ) -> Result<Checksum, StorageError> {
+        self.paced(false, |_, amount| {
+            let checksum = self.view.checksum(table, request)?;
+            *amount = Amount { rows: checksum.rows as usize, bytes: checksum.bytes as usize };
+            Ok(checksum)
         })
     }
 
