@@ -31,6 +31,7 @@ listed_enum! {
         ProposalOverwritten,
         ProposalOutOfTerm,
         SnapshotSpilled,
+        SnapshotResumed,
         SnapshotDelegated,
         SnapshotInstalled,
         StateQueueFull,

@@ -160,6 +160,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let retention =
             Retention::new(raft.clone(), log.clone(), peers.clone(), views.clone(), &options);
         tokio::spawn(retention.run());
+        tokio::spawn(peers.partials().clone().expire(peers.status().budget.clone()));
         tokio::spawn(commit_file::keep_current(options.directory.clone(), log.clone()));
 
         let admission = Admission {
@@ -212,7 +213,13 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let Self { options, shared: Shared { status, peers, log, .. }, .. } = self;
         let measured = log.clone();
         let bytes_after = Arc::new(move |index| measured.bytes_after(index));
-        let network = Network::new(peers.clone(), self.flushes.clone(), bytes_after, tunnel_ends);
+        let network = Network::new(
+            peers.clone(),
+            self.flushes.clone(),
+            bytes_after,
+            tunnel_ends,
+            self.views.clone(),
+        );
         let state_machine = StateMachine::new(apply, self.views.clone(), status.clone());
         let config = openraft_config(options)?;
         new_raft(peers.own_id(), config, network, log.clone(), state_machine).await

@@ -124,11 +124,17 @@ pub const PEER_OFFLOAD_BYTES: usize = 32 << 10;
 pub const PEER_READ_BYTES: usize = 32 << 10;
 /// Chunks of a snapshot that are queued between the disk and the connection.
 pub const SNAPSHOT_CHUNKS: usize = 32;
-/// The rate, in bytes per second, down to which a snapshot is sent straight from the state. What a
-/// slower peer has not taken yet goes to a temporary file.
-pub const SNAPSHOT_DIRECT_RATE: u64 = 32 << 20;
-/// How far a peer may fall behind that rate first.
-pub const SNAPSHOT_DIRECT_SLACK: Duration = Duration::from_secs(2);
+/// The rate, in bytes per second, from which a member that fetches a snapshot tries no other source.
+pub const SNAPSHOT_GOOD_RATE: u64 = 32 << 20;
+/// A snapshot is sent from a file instead of a view once the view pins more than both this size and the
+/// snapshot's size divided by the divisor. Most transfers end earlier, and cost the sender no copy.
+pub const SNAPSHOT_PINNED_BYTES: u64 = 16 << 20;
+pub const SNAPSHOT_PINNED_DIVISOR: u64 = 4;
+/// How long an interrupted transfer can resume, which is enough for a host to reboot. Meanwhile the source
+/// keeps its snapshot, the leader the log after it, and the receiver the part that it has.
+pub const SNAPSHOT_RESUME_WAIT: Duration = Duration::from_secs(300);
+/// The pause before a member asks the same source for the rest of a snapshot.
+pub const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The pause before a snapshot is sent again to a peer that had no disk space for it. It is longer after a
 /// long attempt.
 pub const SNAPSHOT_NO_SPACE_PAUSE: RangeInclusive<Duration> =

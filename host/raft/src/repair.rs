@@ -23,7 +23,7 @@ use thiserror::Error;
 
 use super::joining::survey::fetch_members;
 use super::membership::recorded_members;
-use super::placement::{race, sources};
+use super::placement::sources;
 use super::state_machine::SnapshotData;
 use super::status::MemberStatus;
 use super::temporary_file::TemporaryFile;
@@ -68,7 +68,7 @@ async fn fetch(peers: &Peers, ids: &[u64], min_index: u64) -> Result<Fetched, Re
     if ids.is_empty() {
         return Err(RepairError::Alone);
     }
-    match race::fetch(ids, |id, progress| peers.fetch_measured(id, min_index, progress)).await {
+    match sources::fetch(peers, ids, min_index).await {
         Ok(received) => match (received.snapshot.snapshot, received.snapshot.meta.last_log_id) {
             (SnapshotData::File(file), Some(last)) => Ok(Fetched { file, last }),
             _ => Err(RepairError::NoPeer("a peer sent no state".to_owned())),

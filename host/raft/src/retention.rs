@@ -5,7 +5,8 @@
 //! `--snapshot-catchup-entries` before the last snapshot. A leader keeps more only for a follower
 //! that makes progress:
 //! - a lagging follower, for as long as it keeps acknowledging entries;
-//! - a follower that is sent a snapshot, during the transfer and while it catches up afterwards.
+//! - a follower that is sent a snapshot, during the transfer, while that may resume, and while it catches up
+//!   afterwards.
 //!
 //! Every member also keeps the entries that are not archived yet, because any member may have to upload them.
 //!
@@ -59,7 +60,7 @@ impl Follower {
 
     fn observe(&mut self, matched: u64, last: u64, snapshot: Option<SentSnapshot>, now: Instant) {
         let index = matched.max(snapshot.map_or(0, |snapshot| snapshot.index));
-        // A snapshot transfer has its own timeouts (`transport::snapshot`).
+        // A snapshot transfer has its own timeouts (`transport::client::install`).
         let is_in_flight = snapshot.is_some_and(|snapshot| snapshot.is_in_flight);
         if index != self.index || index >= last || is_in_flight {
             self.index = index;

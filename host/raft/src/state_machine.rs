@@ -1,7 +1,7 @@
 //! The [`Apply`] trait, and the adapter that presents it to openraft as a state machine.
 //!
 //! A local snapshot is a view of the state, not a file: taking one only persists the state, so that
-//! the log can be purged. It is encoded only when a peer needs it (`transport::snapshot`).
+//! the log can be purged. It is encoded only when a peer needs it (`transport::snapshot_sender`).
 
 use std::io;
 use std::sync::Arc;

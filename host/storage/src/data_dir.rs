@@ -8,7 +8,7 @@
 //! DATA_DIR/member/state.restored  rows from a backup; converted to state.redb at the first start
 //! DATA_DIR/member/state.new    a state being built from a restore; removed at each start
 //! DATA_DIR/member/state.defragmented  the target of a defragmentation; removed at each start
-//! DATA_DIR/member/snapshot/    snapshots in transit; emptied at each start
+//! DATA_DIR/member/snapshot/    snapshots in transit; a start keeps only those that can resume
 //! DATA_DIR/member/reserve.d/   disk space for deletes and restarts on a full disk; has no content
 //! DATA_DIR/member/machine/     cache of compiled components
 //! DATA_DIR/member/first-machine   the cluster's initial state machine
@@ -54,6 +54,7 @@ use crate::file::{STATE_FILE, if_found, remove_if_exists, sync_directory};
 use crate::log::{self, Log};
 use crate::private::{create_private, create_private_directory, tighten, tighten_all};
 use crate::state::copies::new_file::replace_from;
+use crate::state::copies::snapshot::PARTIAL_EXTENSION;
 use crate::state::file::database::create_database;
 use crate::{DiskBudget, LogBatch, State, StorageError, files};
 use crate::{copy_on_write, etcd_fence, histories, log_link, prepared};
@@ -413,7 +414,7 @@ impl DataDir {
             let entry = entry?;
             if entry.file_type()?.is_dir() {
                 fs::remove_dir_all(entry.path())?;
-            } else {
+            } else if entry.path().extension().is_none_or(|it| it != PARTIAL_EXTENSION) {
                 fs::remove_file(entry.path())?;
             }
         }

@@ -111,6 +111,11 @@ pub const LOG_UNFILLED_FRAME_BYTES: u64 = 32 << 10;
 pub const LOG_FREE_SEGMENTS: usize = 16;
 /// The largest frame buffer that is kept for the next write.
 pub const LOG_BUFFER_BYTES: usize = 1 << 20;
+/// How often the receiver of a snapshot saves its progress, so that a crash loses about 1 % of the transfer.
+/// Each save writes redb's allocator, whose size grows with the file.
+pub const TRANSFER_SAVES: u64 = 100;
+/// The least that it receives between two saves, because each takes two fsyncs.
+pub const TRANSFER_SAVE_BYTES: u64 = 256 << 10;
 /// The size of a chunk of rows when a snapshot is read or a new state file is written.
 pub const ROW_CHUNK_BYTES: usize = 4 << 20;
 /// The recently inserted and removed keys that each derived table remembers, for counts at earlier

@@ -134,6 +134,23 @@ impl Cluster {
         Ok(())
     }
 
+    /// Cuts one direction between two members once it has carried so many more bytes.
+    pub fn cut_after(&self, from: usize, to: usize, bytes: u64) -> Result<()> {
+        self.wire(from, to)?.cut_after(bytes);
+        Ok(())
+    }
+
+    /// Closes the connections between two members. They can open new ones.
+    pub fn reset_link(&self, from: usize, to: usize) -> Result<()> {
+        self.wire(from, to)?.reset();
+        Ok(())
+    }
+
+    /// The bytes that one member has received from another, on all connections so far.
+    pub fn carried_bytes(&self, from: usize, to: usize) -> Result<u64> {
+        Ok(self.wire(from, to)?.carried_bytes())
+    }
+
     /// Cuts the links from all other members to this one.
     pub fn block_inbound(&self, at: usize) -> Result<()> {
         self.others(at).try_for_each(|other| self.set_cut(other, at, true))

@@ -1,4 +1,4 @@
-//! One direction of a simulated network path: it can be cut, delayed and throttled.
+//! One direction of a simulated network path: it can be cut, reset, delayed and throttled.
 //!
 //! Bytes are never lost or reordered, as with TCP. All connections on a path share its bandwidth.
 
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 /// The maximum size of one socket read.
@@ -58,6 +58,16 @@ pub(super) struct Wire {
     shape: Mutex<Shape>,
     /// When the bytes that were accepted so far will have been transmitted.
     busy_until: Mutex<Option<Instant>>,
+    carried: Mutex<Carried>,
+    resets: Notify,
+}
+
+/// The bytes that a wire has delivered.
+#[derive(Debug, Default)]
+struct Carried {
+    bytes: u64,
+    /// The count at which the wire is cut.
+    cut_at: Option<u64>,
 }
 
 impl Wire {
@@ -80,6 +90,29 @@ impl Wire {
 
     pub(super) fn set_cut(&self, is_cut: bool) {
         self.is_cut.send_replace(is_cut);
+    }
+
+    pub(super) fn carried_bytes(&self) -> u64 {
+        self.carried.lock().bytes
+    }
+
+    pub(super) fn cut_after(&self, bytes: u64) {
+        let mut carried = self.carried.lock();
+        carried.cut_at = Some(carried.bytes + bytes);
+    }
+
+    /// Closes the open connections. Their bytes in flight are dropped.
+    pub(super) fn reset(&self) {
+        self.resets.notify_waiters();
+    }
+
+    fn note_carried(&self, length: usize) {
+        let mut carried = self.carried.lock();
+        carried.bytes += length as u64;
+        if carried.cut_at.is_some_and(|cut_at| carried.bytes >= cut_at) {
+            carried.cut_at = None;
+            self.set_cut(true);
+        }
     }
 
     /// Returns once the wire is not cut.
@@ -127,6 +160,7 @@ impl Wire {
                 if chunk.is_empty() || to.write_all(&chunk).await.is_err() {
                     return;
                 }
+                self.note_carried(chunk.len());
                 window.add_permits(chunk.len());
             }
         };
@@ -165,5 +199,13 @@ pub(super) async fn relay(dialer: TcpStream, target: &str, forward: &Wire, back:
     }
     let ((from_dialer, to_dialer), (from_server, to_server)) =
         (dialer.into_split(), server.into_split());
-    tokio::join!(forward.pump(from_dialer, to_server), back.pump(from_server, to_dialer));
+    let pumping = async {
+        tokio::join!(forward.pump(from_dialer, to_server), back.pump(from_server, to_dialer))
+    };
+    tokio::select! {
+        biased;
+        () = forward.resets.notified() => {}
+        () = back.resets.notified() => {}
+        _ = pumping => {}
+    }
 }

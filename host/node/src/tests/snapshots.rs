@@ -55,7 +55,8 @@ impl TestCluster {
             let member = node.status.members.latest().get_node(&id).expect("a member").clone();
             let (tunnel_ends, _) = tokio::sync::mpsc::channel(1);
             let peers = node.raft.peers().clone();
-            let mut network = Network::new(peers, Arc::default(), Arc::new(|_| 0), tunnel_ends);
+            let mut network =
+                Network::new(peers, Arc::default(), Arc::new(|_| 0), tunnel_ends, views.clone());
             let mut connection = network.new_snapshot_client(id, &member).await;
             let deadline = Instant::now() + TIMEOUT;
             // A snapshot is refused while the receiver is syncing its log, and openraft repeats it.

@@ -34,7 +34,7 @@ use response::{ResponseStream, invalid, stopped};
 pub(crate) use server::without_peer_service;
 pub use server::{PeerListener, serve_routes};
 use tokio::io::DuplexStream;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
@@ -48,12 +48,13 @@ use super::read::leader_client::LeaderClient;
 use super::read::leadership_check::{LeadershipCheck, ReadState};
 use super::reconfigure::changer::{Attempt, MembershipChanger};
 use super::reconfigure::wire as change_messages;
-use super::state_machine::{Raft, snapshot_of};
+use super::state_machine::Raft;
 use super::status::MemberStatus;
 use super::transport::client::{PeerError, Peers};
 use super::transport::error::SnapshotError;
 use super::transport::snapshot as snapshot_stream;
 use super::transport::snapshot::Received;
+use super::transport::snapshot_sender::Wanted;
 use super::types::{self, DecodeError, Proposal, TypeConfig, Vote};
 use crate::limits;
 
@@ -87,6 +88,7 @@ pub struct PeerService {
     peers: Arc<Peers>,
     handler: Arc<dyn PeerHandler>,
     zone: String,
+    transfer_began: Notify,
 }
 
 /// Serves `service` and `more` on these listeners and tunnels until the runtime stops.
@@ -167,6 +169,7 @@ impl PeerService {
             peers,
             handler: inputs.handler,
             zone: inputs.zone,
+            transfer_began: Notify::new(),
         }
     }
 
@@ -187,11 +190,26 @@ impl PeerService {
         self.identity_check.admit(identity)
     }
 
-    fn reject_snapshot(&self, error: SnapshotError) -> Status {
-        if let SnapshotError::NoSpace(_) = error {
-            self.status.set_lack_of_space(&error.to_string());
-        }
-        error.into_status()
+    /// Runs a transfer that a leader has asked for, until a leader asks for another. This member may not
+    /// notice that the earlier call's connection has broken, and that transfer would keep its file locked.
+    async fn as_only_transfer<T>(
+        &self,
+        transfer: impl Future<Output = Result<T, SnapshotError>>,
+    ) -> Result<T, Status> {
+        self.transfer_began.notify_waiters();
+        let result = tokio::select! {
+            biased;
+            () = self.transfer_began.notified() => {
+                return Err(Status::cancelled("another snapshot transfer has begun"));
+            }
+            result = transfer => result,
+        };
+        result.map_err(|error| {
+            if let SnapshotError::NoSpace(_) = error {
+                self.status.set_lack_of_space(&error.to_string());
+            }
+            error.into_status()
+        })
     }
 
     /// Installs a snapshot for the leader that has this vote.
@@ -209,7 +227,10 @@ impl PeerService {
             }
             Err(higher) => higher,
         };
-        Ok(Response::new(pb::SnapshotResponse { vote: Some(types::vote_to_pb(&vote)) }))
+        Ok(Response::new(pb::SnapshotResponse {
+            vote: Some(types::vote_to_pb(&vote)),
+            resume: None,
+        }))
     }
 }
 
@@ -266,15 +287,13 @@ impl Peer for PeerService {
             ));
         };
         let from = self.admit(header.identity.as_ref())?;
-        let received = snapshot_stream::receive(
-            self.peers.snapshot_directory(),
-            &self.status.budget,
-            from,
-            header,
-            parts,
-        )
-        .await
-        .map_err(|error| self.reject_snapshot(error))?;
+        let receiving = async {
+            let partials = self.peers.partials();
+            let partial = partials.claim(from).await;
+            snapshot_stream::receive(partials, partial, &self.status.budget, header, parts).await
+        };
+        let received = self.as_only_transfer(receiving).await?;
+        self.peers.end_transfers(&[]).await;
         self.install(received.vote, received).await
     }
 
@@ -284,13 +303,24 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::SnapshotResponse>, Status> {
         let pb::DelegateSnapshotRequest { header, source_ids } = request.into_inner();
         let header = header.unwrap_or_default();
-        self.admit(header.identity.as_ref())?;
+        let from = self.admit(header.identity.as_ref())?;
         let vote = types::vote_from_pb(header.vote).map_err(invalid)?;
-        let fetched = sources::fetch_delegated(&self.peers, &self.zone, vote, header, source_ids);
-        match fetched.await.map_err(|error| self.reject_snapshot(error))? {
-            Some(received) => self.install(vote, received).await,
-            None => Ok(Response::new(pb::SnapshotResponse { vote: None })),
+        let fetching = sources::fetch_delegated(&self.peers, &self.zone, vote, header, source_ids);
+        if let Some(received) = self.as_only_transfer(fetching).await? {
+            return self.install(vote, received).await;
         }
+        let partial = self.peers.partials().claim(from).await;
+        let (_, resume) = partial.resume_request(&self.status.budget).await.map_err(stopped)?;
+        Ok(Response::new(pb::SnapshotResponse { vote: None, resume: Some(resume) }))
+    }
+
+    async fn release_snapshot(
+        &self,
+        request: Request<pb::ReleaseSnapshotRequest>,
+    ) -> Result<Response<pb::ReleaseSnapshotResponse>, Status> {
+        let from = self.admit(request.into_inner().identity.as_ref())?;
+        self.peers.snapshot_sender().release(from);
+        Ok(Response::new(pb::ReleaseSnapshotResponse {}))
     }
 
     async fn probe(
@@ -341,7 +371,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
-        let pb::FetchSnapshotRequest { identity, applied_index } = request.into_inner();
+        let pb::FetchSnapshotRequest { identity, applied_index, resume } = request.into_inner();
         let from = self.admit(identity.as_ref())?;
         if let Some(reason) = self.status.service.out_of_service() {
             return Err(Status::failed_precondition(reason.to_string()));
@@ -350,14 +380,10 @@ impl Peer for PeerService {
         if tokio::time::timeout(self.peers.election_timeout() * 2, applied).await.is_err() {
             return Err(Status::failed_precondition(PeerError::Behind(applied_index).to_string()));
         }
-        let snapshot = snapshot_of(self.views.latest()).map_err(stopped)?;
-        let snapshot = snapshot.ok_or_else(|| stopped("no entry has been applied yet"))?;
         let vote = self.raft.metrics().borrow_watched().vote;
-        let identity = self.peers.identity(from);
-        let (parts, report) =
-            snapshot_stream::send(self.peers.snapshot_directory(), identity, vote, snapshot)
-                .await
-                .map_err(stopped)?;
+        let wanted = Wanted { identity: self.peers.identity(from), applied_index, resume };
+        let sending = self.peers.snapshot_sender().send(wanted, vote, self.views.latest());
+        let (parts, report) = sending.await.map_err(stopped)?;
         let end = futures_util::stream::poll_fn(move |_| {
             report.finish_sent();
             std::task::Poll::Ready(None)

@@ -2,8 +2,9 @@
 //!
 //! Only a transfer shows how fast a source is. The fetch begins with the preferred source. If that transfer
 //! is slow and far from complete, the next source is tried in parallel, and the transfer that would finish
-//! later is cancelled. A source that hangs is dropped in the same way. If the receiver's own link is the
-//! bottleneck, the first transfer keeps its head start and wins.
+//! later is cancelled. A transfer that has stopped may resume, so it is cancelled only once the other has
+//! overtaken it. If the receiver's own link is the bottleneck, the first transfer keeps its head start and
+//! wins.
 //!
 //! Invariant: a transfer is cancelled only in favour of another that is receiving data.
 
@@ -47,7 +48,7 @@ impl Pace {
         let Pace::Measured { seconds_left, bytes_per_second } = self else { return false };
         // Trying another source takes two intervals, so it cannot beat a transfer that ends within that time.
         seconds_left <= 2.0 * limits::SNAPSHOT_REVIEW_INTERVAL.as_secs_f64()
-            || bytes_per_second >= limits::SNAPSHOT_DIRECT_RATE as f64
+            || bytes_per_second >= limits::SNAPSHOT_GOOD_RATE as f64
     }
 }
 
@@ -58,7 +59,7 @@ impl<T> Transfer<'_, T> {
         if received == 0 {
             return Pace::NotBegun;
         }
-        let bytes_per_second = (received - before) as f64 / interval.as_secs_f64();
+        let bytes_per_second = received.saturating_sub(before) as f64 / interval.as_secs_f64();
         let left = size.saturating_sub(received);
         let seconds_left = if left == 0 { 0.0 } else { left as f64 / bytes_per_second };
         let pace = Pace::Measured { seconds_left, bytes_per_second };
@@ -143,8 +144,12 @@ fn review<T>(transfers: &mut Vec<Transfer<'_, T>>, interval: Duration) -> bool {
     let best = ends.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(at, _)| at);
     let is_good = best.is_some_and(|best| paces[best].is_good());
     if let Some(best) = best {
-        let has_lost =
-            |at: usize| at != best && (is_good || matches!(paces[at], Pace::Measured { .. }));
+        let received = Vec::from_iter(transfers.iter().map(|it| it.reviewed_bytes));
+        let has_lost = |at: usize| match paces[at] {
+            Pace::Measured { seconds_left, .. } if seconds_left.is_finite() => at != best,
+            Pace::Measured { .. } => received[at] <= received[best],
+            Pace::NotBegun | Pace::Beginning => is_good,
+        };
         for at in (0..paces.len()).rev().filter(|at| has_lost(*at)) {
             transfers.remove(at);
         }
@@ -177,7 +182,7 @@ mod tests {
                 if rate == 0 {
                     return Err(PeerError::Stalled);
                 }
-                progress.set_size(SIZE);
+                progress.begin(0, SIZE);
                 for sent in (0..SIZE).step_by(rate as usize / 10) {
                     if sent >= freezes_at {
                         std::future::pending::<()>().await;
@@ -202,6 +207,22 @@ mod tests {
         assert_eq!(race(&[(100 * MB, 90 * MB), fast]).await, (Some(1), 5, vec![0, 1]));
         assert_eq!(race(&[slow, slow, fast]).await, (Some(2), 7, vec![0, 1, 2]));
         assert_eq!(race(&[slow, (5 * MB, NEVER)]).await, (Some(1), 22, vec![0, 1]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn interrupted_transfer_keeps_its_lead() {
+        let send = |id: u64, progress: FetchProgress| async move {
+            progress.begin(if id == 0 { 90 * MB } else { 0 }, SIZE);
+            if id == 0 {
+                tokio::time::sleep(Duration::from_secs(20)).await;
+            }
+            while progress.received_of_size().0 < SIZE {
+                tokio::time::sleep(Duration::from_millis(500)).await;
+                progress.add(MB);
+            }
+            Ok(id)
+        };
+        assert_eq!(fetch(&[0, 1], send).await.ok(), Some(0));
     }
 
     #[tokio::test(start_paused = true)]

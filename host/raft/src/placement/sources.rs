@@ -1,6 +1,6 @@
 //! Orders the members that could send a snapshot. [`race`] then measures them.
 //!
-//! Raft decides that a member needs a snapshot. The leader may then delegate the transfer: it asks that
+//! Raft decides that a member needs a snapshot. The leader then delegates the transfer: it asks that
 //! member to fetch the snapshot from the best source (`transport::client`). Any member's state will do if it
 //! is at least as new as the leader's snapshot, because a state holds only committed entries.
 //!
@@ -82,6 +82,18 @@ fn of_delegation(
     ids
 }
 
+/// Fetches a state that has applied `min_index` from the best of these sources. A source whose transfer can
+/// resume comes before the order of preference.
+pub async fn fetch(peers: &Peers, ids: &[u64], min_index: u64) -> Result<Received, race::Failures> {
+    let begun = peers.partials().source_ids().await;
+    let mut ids = ids.to_vec();
+    ids.sort_by_key(|id| begun.iter().position(|it| it == id).unwrap_or(begun.len()));
+    let received =
+        race::fetch(&ids, |id, progress| peers.fetch_measured(id, min_index, progress)).await?;
+    peers.end_transfers(&ids).await;
+    Ok(received)
+}
+
 /// Fetches a snapshot in place of the leader's, which `header` describes. `None` if the leader must
 /// send that one after all.
 pub async fn fetch_delegated(
@@ -98,7 +110,7 @@ pub async fn fetch_delegated(
     let ids = of_delegation(peers.own_id(), zone, membership.membership(), leader_id, source_ids);
     // A joining member has no membership of its own yet.
     let peers = peers.with_membership(Arc::new(membership));
-    match race::fetch(&ids, |id, progress| peers.fetch_measured(id, last.index, progress)).await {
+    match fetch(&peers, &ids, last.index).await {
         // Raft would not accept a later leader's entries from this one, which is deposed.
         Ok(received) if has_later_leader(&received.snapshot, received.vote, vote) => Ok(None),
         Ok(received) => {

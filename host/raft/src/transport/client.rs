@@ -7,6 +7,8 @@
 
 pub(crate) mod append;
 mod connection;
+mod fetch;
+mod install;
 mod large_probe;
 pub(crate) mod tunnel;
 
@@ -14,11 +16,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::StreamExt;
 use instar_config::Url;
 use instar_env::RarePath;
 use instar_storage::budget::UNLIMITED_BYTES;
@@ -28,9 +28,9 @@ use proto::instar::log::History;
 use proto::instar::peer as pb;
 use proto::instar::peer::move_leader_response::Outcome as MoveOutcome;
 use proto::instar::peer::peer_client::PeerClient;
-use proto::instar::peer::snapshot_request::Part;
 
 pub use self::connection::Network;
+pub use self::fetch::FetchProgress;
 use super::channel::Channel;
 use super::connector::PeerConnector;
 use super::error::with_timeout;
@@ -39,7 +39,8 @@ use super::lazy_replication::LazyPermits;
 use super::link::{Callee, Link, Purpose, is_among};
 use super::message_age::PeerTimestamps;
 use super::peer_state::PeerState;
-use super::snapshot::{self as snapshot_stream, Received};
+use super::snapshot_partials::Partials;
+use super::snapshot_sender::SnapshotSender;
 use super::stream_pool::StreamPool;
 use crate::error::MoveLeaderError;
 use crate::limits;
@@ -54,35 +55,14 @@ pub struct LocalIdentity {
     pub data_incarnation: [u8; 16],
 }
 
-/// How far the fetch of a snapshot has come. Clones share the counts.
-#[derive(Debug, Clone, Default)]
-pub struct FetchProgress {
-    received_bytes: Arc<AtomicU64>,
-    size_bytes: Arc<AtomicU64>,
-}
-
-impl FetchProgress {
-    pub fn set_size(&self, bytes: u64) {
-        self.size_bytes.store(bytes, Ordering::Relaxed);
-    }
-
-    pub fn add(&self, bytes: u64) {
-        self.received_bytes.fetch_add(bytes, Ordering::Relaxed);
-    }
-
-    pub fn received_of_size(&self) -> (u64, u64) {
-        (self.received_bytes.load(Ordering::Relaxed), self.size_bytes.load(Ordering::Relaxed))
-    }
-}
-
 /// The connections to all peers.
 pub struct Peers {
     own: LocalIdentity,
     timestamps: PeerTimestamps,
     status: Arc<MemberStatus>,
     election_timeout: Duration,
-    /// The directory for snapshots that are being sent or received.
-    snapshot_directory: PathBuf,
+    snapshot_sender: SnapshotSender,
+    partials: Arc<Partials>,
     connector: Arc<PeerConnector>,
     links: Mutex<BTreeMap<u64, Arc<Link>>>,
     heartbeats: StreamPool<pb::AppendRequest, pb::AppendResponse>,
@@ -109,7 +89,8 @@ impl Peers {
             lazy_permits: Arc::new(LazyPermits::new(status.members.clone())),
             status,
             election_timeout,
-            snapshot_directory,
+            snapshot_sender: SnapshotSender::new(snapshot_directory.clone()),
+            partials: Arc::new(Partials::new(snapshot_directory)),
             connector,
             links: Mutex::default(),
             heartbeats: StreamPool::default(),
@@ -125,9 +106,11 @@ impl Peers {
     pub fn with_membership(&self, membership: Arc<StoredMembership>) -> Self {
         let status = Arc::new(MemberStatus::with_budget(0, self.status.budget.clone()));
         status.members.set_latest(membership);
-        let directory = self.snapshot_directory.clone();
+        let directory = self.snapshot_directory().to_owned();
         let connector = self.connector.clone();
-        Self::new(self.own.clone(), status, self.election_timeout, directory, connector)
+        let peers =
+            Self::new(self.own.clone(), status, self.election_timeout, directory, connector);
+        Self { partials: self.partials.clone(), ..peers }
     }
 
     pub fn state(&self, member_id: u64) -> Arc<PeerState> {
@@ -189,8 +172,17 @@ impl Peers {
         (rooms.collect(), membership.voter_ids().count() / 2 + 1)
     }
 
+    /// The directory for snapshots that are being sent or received.
     pub fn snapshot_directory(&self) -> &Path {
-        &self.snapshot_directory
+        self.partials.directory()
+    }
+
+    pub(crate) fn snapshot_sender(&self) -> &SnapshotSender {
+        &self.snapshot_sender
+    }
+
+    pub(crate) fn partials(&self) -> &Arc<Partials> {
+        &self.partials
     }
 
     pub fn timestamps(&self) -> &PeerTimestamps {
@@ -406,69 +398,6 @@ impl Peers {
         let response =
             self.client(peer_id, Purpose::Request).await?.local_query(request).await?.into_inner();
         Ok(response.answered.then_some(response.answer))
-    }
-
-    /// Fetches a snapshot of a peer's state that includes `applied_index`. There is no timeout while
-    /// the transfer makes progress.
-    pub async fn fetch_snapshot(
-        &self,
-        peer_id: u64,
-        applied_index: u64,
-    ) -> Result<Received, PeerError> {
-        self.fetch_measured(peer_id, applied_index, FetchProgress::default()).await
-    }
-
-    /// Like [`Self::fetch_snapshot`], and reports to `progress`.
-    pub async fn fetch_measured(
-        &self,
-        peer_id: u64,
-        applied_index: u64,
-        progress: FetchProgress,
-    ) -> Result<Received, PeerError> {
-        let identity = Some(self.identity(peer_id));
-        let request = pb::FetchSnapshotRequest { identity, applied_index };
-        let mut client = self.client(peer_id, Purpose::Snapshot).await?;
-        let fetching = async {
-            let mut parts = client.fetch_snapshot(request).await?.into_inner();
-            let first = parts.next().await.transpose()?.and_then(|message| message.part);
-            let Some(Part::Header(header)) = first else {
-                return Err(DecodeError::Missing("header").into());
-            };
-            progress.set_size(header.size_bytes);
-            let parts = parts.map(move |message| {
-                if let Ok(pb::SnapshotRequest { part: Some(Part::Chunk(chunk)) }) = &message {
-                    progress.add(chunk.len() as u64);
-                }
-                message
-            });
-            Ok(snapshot_stream::receive(
-                &self.snapshot_directory,
-                &self.status.budget,
-                peer_id,
-                header,
-                parts,
-            )
-            .await?)
-        };
-        // The peer sends nothing while it computes the size, so probe it separately.
-        let fetched = tokio::select! {
-            fetched = fetching => fetched,
-            () = self.wait_silent(peer_id) => Err(PeerError::Stalled),
-        };
-        fetched.inspect_err(|_| self.link(peer_id).disconnect(Purpose::Snapshot))
-    }
-
-    /// Waits until a peer has not been serving for `limits::TRANSFER_STALL`.
-    async fn wait_silent(&self, peer_id: u64) {
-        let probe = || async {
-            loop {
-                tokio::time::sleep(self.election_timeout).await;
-                if self.is_serving(peer_id).await {
-                    return;
-                }
-            }
-        };
-        while tokio::time::timeout(limits::TRANSFER_STALL, probe()).await.is_ok() {}
     }
 
     /// Asks the leader to change the membership.

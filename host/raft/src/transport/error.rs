@@ -74,8 +74,8 @@ pub enum PeerError {
     Stalled,
     #[error("it has not applied entry {0} yet")]
     Behind(u64),
-    #[error("the peer did not get the snapshot from another member")]
-    NotDelegated,
+    #[error("another member has become the leader")]
+    Deposed,
 }
 
 /// The peer's own message, or the root cause of a transport error. tonic's `Display` dumps the
@@ -83,6 +83,12 @@ pub enum PeerError {
 fn describe(status: &tonic::Status) -> String {
     let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
     causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+}
+
+/// Whether this is one of the codes that tonic gives to a call whose connection breaks.
+fn is_broken_call(status: &tonic::Status) -> bool {
+    use tonic::Code::{Cancelled, Internal, Unavailable, Unknown};
+    matches!(status.code(), Cancelled | Internal | Unavailable | Unknown)
 }
 
 impl PeerError {
@@ -112,6 +118,18 @@ impl PeerError {
     /// Whether the peer rejected a snapshot for lack of disk space.
     pub fn is_out_of_space(&self) -> bool {
         matches!(self, Self::Status(status) if status.code() == tonic::Code::ResourceExhausted)
+    }
+
+    /// Whether a connection has failed or the peer has stopped, so that a snapshot transfer can resume. An
+    /// error that the peer has returned on purpose does not count.
+    pub fn is_interruption(&self) -> bool {
+        match self {
+            Self::Dial(DialError::Io(_) | DialError::Silent(_)) | Self::Stalled => true,
+            Self::Dial(DialError::Status(status)) => is_broken_call(status),
+            Self::Status(status) => is_broken_call(status),
+            Self::Transfer(error) => error.is_interruption(),
+            _ => false,
+        }
     }
 
     /// Whether the peer certainly never saw the request, because no connection could be made.
@@ -169,8 +187,8 @@ pub enum SnapshotError {
     Stream(Box<tonic::Status>),
     #[error("cannot decode the header: {0}")]
     Header(#[from] DecodeError),
-    #[error("only a local snapshot can be sent")]
-    NotLocal,
+    #[error("no entry has been applied yet")]
+    NothingApplied,
     #[error("no progress for {0:?}")]
     Stalled(Duration),
     #[error("expected a chunk after the header")]
@@ -184,10 +202,15 @@ pub enum SnapshotError {
 }
 
 impl SnapshotError {
+    fn is_interruption(&self) -> bool {
+        matches!(self, Self::Stream(_) | Self::Stalled(_))
+    }
+
     /// The receiver's response to the sender.
     pub fn into_status(self) -> tonic::Status {
         match self {
             Self::NoSpace(_) => tonic::Status::resource_exhausted(format!("on the peer, {self}")),
+            _ if self.is_interruption() => tonic::Status::unavailable(self.to_string()),
             _ => tonic::Status::invalid_argument(self.to_string()),
         }
     }

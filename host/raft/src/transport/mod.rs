@@ -15,6 +15,7 @@ mod offload;
 pub(crate) mod peer_state;
 pub(super) mod rejection;
 pub(crate) mod snapshot;
+pub(crate) mod snapshot_partials;
 pub(crate) mod snapshot_progress;
-mod snapshot_sink;
+pub(crate) mod snapshot_sender;
 pub(crate) mod stream_pool;

@@ -49,8 +49,6 @@ pub struct PeerState {
     /// Whether the leader had purged the peer's next entry at the last heartbeat.
     needs_snapshot: AtomicBool,
     snapshot: Mutex<Option<SentSnapshot>>,
-    /// Whether the leader must send the next snapshot itself.
-    has_failed_delegation: AtomicBool,
     append_reset: Notify,
     pub room: ReportedRoom,
 }
@@ -70,7 +68,6 @@ impl PeerState {
             delivery: Mutex::default(),
             needs_snapshot: AtomicBool::new(false),
             snapshot: Mutex::default(),
-            has_failed_delegation: AtomicBool::new(false),
             append_reset: Notify::new(),
             room: ReportedRoom::default(),
         }
@@ -223,14 +220,6 @@ impl PeerState {
     /// Whether this peer responds, and is not receiving a snapshot itself.
     pub fn can_send_snapshot(&self) -> bool {
         self.is_reachable() && self.snapshot().is_none_or(|sent| !sent.is_in_flight)
-    }
-
-    pub fn note_delegation_failure(&self) {
-        self.has_failed_delegation.store(true, Ordering::Relaxed);
-    }
-
-    pub fn take_delegation_failure(&self) -> bool {
-        self.has_failed_delegation.swap(false, Ordering::Relaxed)
     }
 
     /// Ends the append stream to this peer, if there is one.

@@ -1,39 +1,31 @@
-//! Streams a snapshot between members in chunks.
+//! Receives a snapshot that a peer streams in chunks (`snapshot_sender`).
 //!
-//! The sender encodes its view straight into the stream, and needs a file only for a slow peer
-//! (`snapshot_sink`). The receiver builds a state file from the chunks as they arrive, and passes
-//! only a complete and valid one to openraft. A restart deletes that file. A transfer has no time
-//! limit as long as chunks keep arriving.
+//! The receiver builds a state file from the chunks as they arrive, and passes only a complete and valid one
+//! to openraft. A transfer has no time limit as long as chunks keep arriving.
+//!
+//! Invariant: after a failure, the file is kept only if the stream ended early and the transfer can resume
+//! (`snapshot_partials`). Bytes that were found to be invalid are never continued.
 
-use std::io::{self, BufWriter, Read};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::io::{self, Read};
 
 use bytes::{Buf, Bytes};
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt};
 use instar_env::thread::{spawn_blocking, wait};
 use instar_env::tunable;
 use instar_storage::budget::{Purpose, Work};
-use instar_storage::{AppliedState, DiskBudget, View, files, snapshot};
+use instar_storage::snapshot::{self, Transfer};
+use instar_storage::{AppliedState, DiskBudget, files};
 use proto::instar::peer as pb;
 use tokio::sync::mpsc;
 
 use super::error::SnapshotError;
+use super::snapshot_partials::{Partial, Partials};
 use super::snapshot_progress::{Direction, TransferReport};
-use super::snapshot_sink::ChunkSink;
 use crate::limits;
 use crate::membership::AppliedMembership;
 use crate::state_machine::{Snapshot, SnapshotData, SnapshotMeta, applied_state};
 use crate::temporary_file::TemporaryFile;
 use crate::types::{self, Vote};
-
-/// Makes file names unique within this process.
-static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
-
-fn new_file(directory: &Path) -> PathBuf {
-    directory.join(format!("{}.received", NEXT_FILE.fetch_add(1, Ordering::Relaxed)))
-}
 
 /// Runs blocking file I/O on the blocking thread pool.
 async fn blocking<T: Send + 'static>(
@@ -49,63 +41,8 @@ pub fn header(identity: pb::Identity, vote: Vote, meta: &SnapshotMeta) -> pb::Sn
         vote: Some(types::vote_to_pb(&vote)),
         last_log_id: meta.last_log_id.as_ref().map(types::log_id_to_pb),
         last_membership: Some(types::stored_membership_to_pb(&meta.last_membership)),
-        size_bytes: 0,
+        ..Default::default()
     }
-}
-
-/// Returns the stream of messages for a snapshot, and a report that the caller must finish.
-pub async fn send(
-    directory: &Path,
-    identity: pb::Identity,
-    vote: Vote,
-    snapshot: Snapshot,
-) -> Result<
-    (impl Stream<Item = pb::SnapshotRequest> + Send + 'static + use<>, Arc<TransferReport>),
-    SnapshotError,
-> {
-    let SnapshotData::View(view) = snapshot.snapshot else {
-        return Err(SnapshotError::NotLocal);
-    };
-    let measured = view.clone();
-    let size_bytes = blocking(move || Ok(snapshot::size(&measured)?)).await?;
-    let report =
-        Arc::new(TransferReport::begin(Direction::Send, identity.to_member_id, size_bytes));
-    let header = pb::SnapshotHeader { size_bytes, ..header(identity, vote, &snapshot.meta) };
-    let (chunks, queue) = mpsc::channel(tunable!(limits::SNAPSHOT_CHUNKS));
-    let directory = directory.to_owned();
-    let reported = Arc::downgrade(&report);
-    spawn_blocking(move || {
-        let mut sink = ChunkSink::new(
-            chunks,
-            size_bytes,
-            directory,
-            view.budget().clone(),
-            limits::SNAPSHOT_DIRECT_SLACK,
-        );
-        // The receiver rejects the truncated stream. A closed connection reports its own error.
-        if let Err(error) = send_chunks(view, &mut sink)
-            && !sink.is_closed()
-            && let Some(report) = reported.upgrade()
-        {
-            report.finish(Some(&error));
-        }
-    });
-    let counted = Arc::downgrade(&report);
-    let chunks = tokio_stream::wrappers::ReceiverStream::new(queue).map(move |chunk: Bytes| {
-        if let Some(report) = counted.upgrade() {
-            report.advance(chunk.len());
-        }
-        pb::snapshot_request::Part::Chunk(chunk)
-    });
-    let parts = stream::iter([pb::snapshot_request::Part::Header(header)]).chain(chunks);
-    Ok((parts.map(|part| pb::SnapshotRequest { part: Some(part) }), report))
-}
-
-fn send_chunks(view: Arc<View>, sink: &mut ChunkSink) -> Result<(), snapshot::WriteError> {
-    let mut buffered = BufWriter::with_capacity(tunable!(limits::SNAPSHOT_CHUNK_BYTES), &mut *sink);
-    snapshot::write_to(&view, &mut buffered)?;
-    drop((view, buffered));
-    Ok(sink.drain()?)
 }
 
 /// A complete, verified snapshot, and its sender's vote.
@@ -116,24 +53,51 @@ pub struct Received {
     pub first_entries: Vec<types::LogId>,
 }
 
-/// Verifies the chunks that follow the header, and builds a state file from them.
+/// Verifies the chunks that follow the header, and adds them to the state file of `partial`.
 ///
 /// Fails if the disk lacks space, the stream breaks or stalls, or the snapshot is invalid or does
 /// not match the header.
 pub async fn receive<S>(
-    directory: &Path,
+    partials: &Partials,
+    partial: Partial,
     budget: &DiskBudget,
-    peer_id: u64,
     header: pb::SnapshotHeader,
     parts: S,
 ) -> Result<Received, SnapshotError>
 where
     S: Stream<Item = Result<pb::SnapshotRequest, tonic::Status>> + Unpin,
 {
-    let report = TransferReport::begin(Direction::Receive, peer_id, header.size_bytes);
-    let received = receive_file(directory, budget.clone(), header, parts, &report).await;
+    let report = TransferReport::begin(Direction::Receive, partial.source_id(), &header);
+    let receiving = async {
+        let partial = make_room(partials, partial, budget, &header).await?;
+        receive_file(partial, budget.clone(), header, parts, &report).await
+    };
+    let received = receiving.await;
     report.finish(received.as_ref().err().map(|error| error as _));
     received
+}
+
+/// Removes the file that a new snapshot replaces. If the disk is still too full, also removes those of other
+/// sources, unless their transfers may resume at any moment.
+async fn make_room(
+    partials: &Partials,
+    partial: Partial,
+    budget: &DiskBudget,
+    header: &pb::SnapshotHeader,
+) -> Result<Partial, SnapshotError> {
+    if header.offset > 0 {
+        return Ok(partial);
+    }
+    let (budget, needed_bytes) = (budget.clone(), snapshot::needed_bytes(header.size_bytes));
+    let (partial, fits) = blocking(move || {
+        partial.remove()?;
+        Ok((partial, budget.check_copy(Work::Recover, needed_bytes).is_ok()))
+    })
+    .await?;
+    if !fits {
+        partials.discard(limits::TRANSFER_STALL).await;
+    }
+    Ok(partial)
 }
 
 /// Applies the stall timeout to one step: receiving a chunk, or queueing it for the disk.
@@ -143,7 +107,7 @@ async fn with_stall_timeout<T>(step: impl Future<Output = T>) -> Result<T, Snaps
 }
 
 async fn receive_file<S>(
-    directory: &Path,
+    partial: Partial,
     budget: DiskBudget,
     header: pb::SnapshotHeader,
     mut parts: S,
@@ -155,13 +119,11 @@ where
     let vote = types::vote_from_pb(header.vote)?;
     let last_log_id = types::optional_log_id_from_pb(header.last_log_id)?;
 
-    let file = TemporaryFile::new(new_file(directory));
+    let pb::SnapshotHeader { snapshot_id, size_bytes, offset, .. } = header;
+    let transfer = Transfer { snapshot_id, size_bytes, offset };
     let (chunks, queue) = mpsc::channel(tunable!(limits::SNAPSHOT_CHUNKS));
-    let size_bytes = header.size_bytes;
-    // The thread owns the file, so that it is deleted even if the transfer ends before the thread
-    // creates it.
-    let writing =
-        blocking(move || Ok((build_state(file.path(), &budget, queue, size_bytes)?, file)));
+    // The thread owns the file, because it may still write when the transfer has been cancelled.
+    let writing = blocking(move || write_file(partial, &budget, queue, transfer));
     let feeding = async move {
         while let Some(part) = with_stall_timeout(parts.next()).await? {
             let part = part.map_err(|error| SnapshotError::Stream(Box::new(error)))?;
@@ -186,22 +148,39 @@ where
     Ok(Received { vote, snapshot, first_entries })
 }
 
-/// Returns the snapshot's applied state.
-fn build_state(
-    path: &Path,
+/// Returns the snapshot's applied state, and the complete file.
+fn write_file(
+    partial: Partial,
     budget: &DiskBudget,
     queue: mpsc::Receiver<Bytes>,
-    size_bytes: u64,
+    transfer: Transfer,
+) -> Result<(AppliedState, TemporaryFile), SnapshotError> {
+    let error = match build_state(&partial, budget, queue, transfer) {
+        Ok(state) => return Ok((state, partial.complete()?)),
+        Err(error) => error,
+    };
+    let has_ended_early =
+        matches!(error, SnapshotError::WrongSize { received, expected } if received < expected);
+    if !has_ended_early || transfer.snapshot_id == 0 {
+        partial.remove()?;
+    }
+    Err(error)
+}
+
+fn build_state(
+    partial: &Partial,
+    budget: &DiskBudget,
+    queue: mpsc::Receiver<Bytes>,
+    transfer: Transfer,
 ) -> Result<AppliedState, SnapshotError> {
-    // The state is somewhat larger than its snapshot.
-    budget.check_copy(Work::Recover, size_bytes.saturating_add(size_bytes / 4))?;
-    let mut chunks = Chunks { queue, size_bytes, received: 0, unread: Bytes::new(), failure: None };
-    let built = snapshot::receive(
-        &mut chunks,
-        size_bytes,
-        path,
-        &budget.opener(&files(), Purpose::Replacement),
-    );
+    let Transfer { size_bytes, offset, .. } = transfer;
+    let too_far = SnapshotError::WrongSize { received: offset, expected: size_bytes };
+    let left_bytes = size_bytes.checked_sub(offset).ok_or(too_far)?;
+    budget.check_copy(Work::Recover, snapshot::needed_bytes(left_bytes))?;
+    let mut chunks =
+        Chunks { queue, size_bytes, received: offset, unread: Bytes::new(), failure: None };
+    let opener = budget.opener(&files(), Purpose::Replacement);
+    let built = snapshot::receive(&mut chunks, transfer, partial.path(), &opener);
     if built.is_err() && chunks.failure.is_none() {
         // The error of a write is only text by now.
         budget.check(Work::Recover, size_bytes - chunks.received + budget.margin_bytes() / 4)?;
@@ -217,6 +196,7 @@ struct Chunks {
     queue: mpsc::Receiver<Bytes>,
     /// The size that the header announced.
     size_bytes: u64,
+    /// Where in the snapshot the next chunk begins.
     received: u64,
     unread: Bytes,
     /// Why `read` reported an early end.
@@ -260,6 +240,8 @@ impl Read for Chunks {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use instar_storage::{DataDir, Identity, State, TableKind, TableSpec, in_memory};
 
     use super::*;
@@ -280,7 +262,6 @@ mod tests {
     /// snapshot of the state that was built.
     fn received(bytes: &[u8], announced: u64) -> Result<(u64, Vec<u8>), SnapshotError> {
         let directory = tempfile::tempdir().expect("a directory");
-        let path = directory.path().join("snapshot");
         let (chunks, queue) = mpsc::channel(2 * bytes.len());
         for chunk in bytes.chunks(7).flat_map(|chunk| [chunk, &[]]) {
             chunks.try_send(Bytes::copy_from_slice(chunk)).expect("there is room");
@@ -288,8 +269,13 @@ mod tests {
         drop(chunks);
         let identity = Identity { cluster_id: 1, member_id: 1, incarnation: [0; 16] };
         let budget = DataDir::open(directory.path(), identity).and_then(|it| it.new_budget(None));
-        let state = build_state(&path, &budget.expect("a budget"), queue, announced)?;
-        State::replace_with_received(directory.path(), &path)?;
+        let partial = wait(Partials::new(directory.path().to_owned()).claim(1));
+        let path = partial.path().to_owned();
+        let transfer = Transfer { size_bytes: announced, ..Transfer::default() };
+        let written = write_file(partial, &budget.expect("a budget"), queue, transfer);
+        assert!(!path.exists(), "a transfer that cannot resume has left its file");
+        let (state, file) = written?;
+        State::replace_with_received(directory.path(), file.path())?;
         let (built, mut again) = (State::open(directory.path(), &files(), &[])?, Vec::new());
         snapshot::write_to(&built.view(), &mut again).expect("a snapshot");
         Ok((state.revision, again))

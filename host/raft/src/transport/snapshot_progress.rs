@@ -3,8 +3,10 @@
 use std::fmt::Display;
 use std::time::Instant;
 
+use instar_env::RarePath;
 use instar_metrics::{Transfers, member_label, metrics};
 use parking_lot::Mutex;
+use proto::instar::peer::SnapshotHeader;
 
 use crate::limits;
 
@@ -31,16 +33,22 @@ struct Transferred {
 }
 
 impl TransferReport {
-    pub fn begin(direction: Direction, peer_id: u64, size_bytes: u64) -> Self {
+    pub fn begin(direction: Direction, peer_id: u64, header: &SnapshotHeader) -> Self {
+        let SnapshotHeader { size_bytes, offset, .. } = *header;
         let (action, metrics) = match direction {
             Direction::Send => ("sending", &metrics().snapshots.sent),
             Direction::Receive => ("receiving", &metrics().snapshots.received),
         };
         let peer = member_label(peer_id);
         let began = Instant::now();
-        tracing::info!(peer, size_bytes, "{action} a snapshot");
+        if offset == 0 {
+            tracing::info!(peer, size_bytes, "{action} a snapshot");
+        } else {
+            RarePath::SnapshotResumed.reached();
+            tracing::info!(peer, done_bytes = offset, size_bytes, "resumed {action} a snapshot");
+        }
         metrics.in_flight.with_label_values(&[&peer]).inc();
-        let progress = Mutex::new(Transferred { bytes: 0, logged: began, has_ended: false });
+        let progress = Mutex::new(Transferred { bytes: offset, logged: began, has_ended: false });
         Self { action, metrics, peer, size_bytes, began, progress }
     }
 

@@ -14,7 +14,7 @@
 //! Each folder imports only those to its right:
 //!
 //! ```text
-//! upkeep > writer > transactions > copies > views > rows > pending > derived > file
+//! upkeep > writer | transfer > transactions > copies > views > rows > pending > derived > file
 //! ```
 //!
 //! Invariants:
@@ -32,6 +32,7 @@ pub(crate) mod file;
 mod pending;
 pub(crate) mod rows;
 mod transactions;
+mod transfer;
 pub(crate) mod upkeep;
 mod views;
 mod writer;
@@ -49,6 +50,8 @@ pub use self::writer::state::State;
 
 /// Writes, verifies and receives snapshots.
 pub mod snapshot {
-    pub use super::copies::new_file::receive;
+    pub use super::copies::position::Position;
     pub use super::copies::snapshot::*;
+    pub use super::transfer::receiver::{Progress, Transfer, receive};
+    pub use super::transfer::source::{Source, needed_bytes};
 }

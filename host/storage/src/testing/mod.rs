@@ -28,5 +28,6 @@ pub fn install(state: &mut State, snapshot: &Path) -> Result<Arc<View>, StorageE
 pub fn receive(snapshot: &Path, opener: &FileOpener) -> Result<PathBuf, StorageError> {
     let bytes = std::fs::read(snapshot).map_err(|error| StorageError::path(snapshot, error))?;
     let path = snapshot.with_extension("received");
-    snapshot::receive(&bytes[..], bytes.len() as u64, &path, opener).map(|_| path)
+    let transfer = snapshot::Transfer { size_bytes: bytes.len() as u64, ..Default::default() };
+    snapshot::receive(&bytes[..], transfer, &path, opener).map(|_| path)
 }

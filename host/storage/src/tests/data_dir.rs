@@ -59,6 +59,7 @@ fn identity_survives_reopening() {
         assert_eq!(fs::metadata(private).unwrap().permissions().mode() & 0o777, 0o700);
     }
     fs::write(made.snapshots().join("left over"), b"x").unwrap();
+    fs::write(made.snapshots().join("a.partial"), b"x").unwrap();
     fs::write(made.machines().join("compiled"), b"x").unwrap();
     fs::write(made.files().join("state.new"), b"x").unwrap();
     Log::open(made.files(), &files()).expect("open the log");
@@ -68,7 +69,8 @@ fn identity_survives_reopening() {
     let again = DataDir::open(&path, Identity { incarnation: [1; 16], ..OURS }).expect("reopen");
     assert!(!again.is_new());
     assert_eq!(*again.identity(), OURS, "the stored incarnation is kept");
-    assert_eq!(fs::read_dir(again.snapshots()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(again.snapshots()).unwrap().count(), 1);
+    assert!(again.snapshots().join("a.partial").exists(), "its transfer can resume");
     assert!(again.machines().join("compiled").exists());
     assert!(!again.files().join("state.new").exists());
 }

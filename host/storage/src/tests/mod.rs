@@ -21,6 +21,7 @@ mod removals;
 mod saved_derived;
 mod snapshot;
 mod takeover;
+mod transfer;
 
 use std::ops::ControlFlow;
 

@@ -375,6 +375,9 @@ fn low_limits(random: &mut StdRng) -> BTreeMap<&'static str, u64> {
         limits.insert("PEER_STREAM_WINDOW_BYTES", 65_535);
         limits.insert("SNAPSHOT_CHUNK_BYTES", one_of(random, &[1_024, 8_192]));
         limits.insert("SNAPSHOT_CHUNKS", one_of(random, &[1, 2]));
+        // A small snapshot is then saved in many steps, so that a fault leaves a part to resume from.
+        limits.insert("TRANSFER_SAVE_BYTES", 1);
+        limits.insert("SNAPSHOT_PINNED_BYTES", 1);
     }
     // With their real values, a run would neither purge its log nor fill a segment.
     if random.random_ratio(9, 10) {

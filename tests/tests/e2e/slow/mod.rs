@@ -4,6 +4,7 @@
 mod disks;
 mod links;
 mod outages;
+mod resumed_snapshots;
 mod shutdown;
 mod snapshots;
 
@@ -30,6 +31,10 @@ pub const CASES: &[Case] = &tests::cases![
     snapshots::one_snapshot_suffices_on_slow_link: early slow,
     snapshots::slow_source_is_replaced,
     snapshots::new_member_receives_one_snapshot,
+    resumed_snapshots::cut_connection_repeats_little,
+    resumed_snapshots::killed_receiver_repeats_little,
+    resumed_snapshots::transfer_ends_although_the_log_grows_quickly: slow,
+    resumed_snapshots::lost_source_is_replaced: slow,
     outages::leases_outlive_a_lost_quorum,
     outages::lease_expires_across_leader_changes,
     outages::cancelled_put_is_not_applied,

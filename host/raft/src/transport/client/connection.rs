@@ -1,15 +1,15 @@
-//! openraft's network traits: heartbeats, votes, snapshots and leadership transfers. Entries are
-//! sent by `append`.
+//! openraft's network traits: heartbeats, votes and leadership transfers. Entries are sent by
+//! `append`, and snapshots by `install`.
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, Stream, StreamExt};
-use instar_config::logging;
 use instar_env::RarePath;
 use instar_metrics::{member_label, metrics};
+use instar_storage::Views;
 use instar_storage::budget::COPIES_PER_WRITE;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
@@ -27,15 +27,13 @@ use proto::instar::v1::ServingState;
 use super::append::{append_request, append_result};
 use super::tunnel::TunnelEnds;
 use super::{PeerError, Peers, Purpose};
-use crate::limits;
 use crate::log::flush_callbacks::FlushCallbacks;
 use crate::state_machine::{Snapshot, SnapshotData};
 use crate::status::{EvictionReason, FollowerRoom};
 use crate::transport::channel::Channel;
 use crate::transport::delivery::{Delivery, Sample};
 use crate::transport::error::with_timeout;
-use crate::transport::peer_state::{PeerState, SentSnapshot};
-use crate::transport::snapshot as snapshot_stream;
+use crate::transport::peer_state::PeerState;
 use crate::types::{self, Member, TypeConfig, Vote};
 
 /// Returns the size of the log's entries after an index.
@@ -47,6 +45,7 @@ pub struct Network {
     flushes: Arc<FlushCallbacks>,
     bytes_after: BytesAfter,
     tunnel_ends: TunnelEnds,
+    views: Views,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -73,8 +72,9 @@ impl Network {
         flushes: Arc<FlushCallbacks>,
         bytes_after: BytesAfter,
         tunnel_ends: TunnelEnds,
+        views: Views,
     ) -> Self {
-        Self { peers, flushes, bytes_after, tunnel_ends }
+        Self { peers, flushes, bytes_after, tunnel_ends, views }
     }
 
     fn connection(&self, target: u64, node: &Member, purpose: Purpose) -> Connection {
@@ -89,6 +89,7 @@ impl Network {
             purpose,
             bytes_after: self.bytes_after.clone(),
             tunnel_ends: self.tunnel_ends.clone(),
+            views: self.views.clone(),
         }
     }
 }
@@ -99,6 +100,7 @@ pub struct Connection {
     pub(super) state: Arc<PeerState>,
     pub(super) flushes: Arc<FlushCallbacks>,
     pub(super) target: u64,
+    pub(super) views: Views,
     node: Member,
     purpose: Purpose,
     bytes_after: BytesAfter,
@@ -247,90 +249,6 @@ impl Connection {
         traffic.received_bytes.inc_by(response.encoded_len() as u64);
         Ok(response)
     }
-
-    /// The members that the peer could fetch a snapshot from instead. Empty if that has just failed.
-    fn snapshot_sources(&self) -> Vec<u64> {
-        let membership = self.peers.status().members.latest();
-        let is_source = |id: &u64| {
-            let is_other = ![self.target, self.peers.own_id()].contains(id);
-            is_other && self.peers.state(*id).can_send_snapshot()
-        };
-        if self.state.take_delegation_failure() {
-            Vec::new()
-        } else {
-            membership.nodes().map(|(id, _)| *id).filter(is_source).collect()
-        }
-    }
-
-    /// Asks the peer to fetch and install another member's state (`placement::sources`).
-    async fn delegate_snapshot(
-        &self,
-        vote: Vote,
-        snapshot: Snapshot,
-        source_ids: Vec<u64>,
-    ) -> Result<SnapshotResponse<TypeConfig>, PeerError> {
-        let header =
-            snapshot_stream::header(self.peers.identity(self.target), vote, &snapshot.meta);
-        // The view would keep old pages of the state in use.
-        drop(snapshot);
-        let request = pb::DelegateSnapshotRequest { header: Some(header), source_ids };
-        let delegating = async {
-            let response = self.client(Purpose::Snapshot).await?.delegate_snapshot(request).await?;
-            let vote = response.into_inner().vote.ok_or(PeerError::NotDelegated)?;
-            Ok(SnapshotResponse { vote: types::vote_from_pb(Some(vote))? })
-        };
-        let delegated = tokio::select! {
-            delegated = delegating => delegated,
-            () = self.state.wait_unreachable_for(limits::TRANSFER_STALL) => Err(PeerError::Stalled),
-        };
-        delegated.inspect_err(|error| {
-            logging::debug!(%error, "a snapshot was not delegated");
-            self.state.note_delegation_failure();
-        })
-    }
-
-    /// Runs one snapshot transfer, from reading the state until the peer has installed it.
-    async fn send_snapshot(
-        &self,
-        vote: Vote,
-        snapshot: Snapshot,
-    ) -> Result<SnapshotResponse<TypeConfig>, PeerError> {
-        let directory = self.peers.snapshot_directory();
-        let identity = self.peers.identity(self.target);
-        let (parts, report) = snapshot_stream::send(directory, identity, vote, snapshot).await?;
-        let sending = async {
-            let response =
-                self.client(Purpose::Snapshot).await?.snapshot(parts).await?.into_inner();
-            Ok(SnapshotResponse { vote: types::vote_from_pb(response.vote)? })
-        };
-        let sent = tokio::select! {
-            sent = sending => sent,
-            () = self.state.wait_unreachable_for(limits::TRANSFER_STALL) => Err(PeerError::Stalled),
-        };
-        report.finish(sent.as_ref().err().map(|error| error as _));
-        sent
-    }
-}
-
-/// Holds the log after a snapshot (`retention`). Releases it if dropped without `arrived`.
-struct LogHold<'a>(&'a PeerState);
-
-impl<'a> LogHold<'a> {
-    fn new(state: &'a PeerState, index: u64) -> Self {
-        state.set_snapshot(Some(SentSnapshot { index, is_in_flight: true }));
-        Self(state)
-    }
-
-    fn arrived(self) {
-        let arrived = |sent| SentSnapshot { is_in_flight: false, ..sent };
-        self.0.set_snapshot(self.0.snapshot().map(arrived));
-    }
-}
-
-impl Drop for LogHold<'_> {
-    fn drop(&mut self) {
-        self.0.set_snapshot(self.0.snapshot().filter(|sent| !sent.is_in_flight));
-    }
 }
 
 impl RaftNetworkV2<TypeConfig> for Connection {
@@ -396,47 +314,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let election_timeout = self.peers.election_timeout();
-        let sending = async {
-            if !self.state.is_ready_for_snapshot() {
-                // openraft retries with a newer snapshot. Keeping this one would pin old pages of
-                // the state.
-                drop(snapshot);
-                drop(
-                    tokio::time::timeout(election_timeout, self.state.wait_ready_for_snapshot())
-                        .await,
-                );
-                return Err(PeerError::Stalled);
-            }
-            let index = snapshot.meta.last_log_id.map_or(0, |log_id| log_id.index);
-            let hold = LogHold::new(&self.state, index);
-            let sources = self.snapshot_sources();
-            let started = Instant::now();
-            let sent = if sources.is_empty() {
-                self.send_snapshot(vote, snapshot).await
-            } else {
-                self.delegate_snapshot(vote, snapshot, sources).await
-            };
-            if sent.is_ok() {
-                hold.arrived();
-            } else {
-                drop(hold);
-                self.peers.link(self.target).disconnect(Purpose::Snapshot);
-                // Back off, because each attempt scans the state.
-                let pause = match &sent {
-                    Err(error) if error.is_out_of_space() => {
-                        let (shortest, longest) = limits::SNAPSHOT_NO_SPACE_PAUSE.into_inner();
-                        (started.elapsed() * 50).clamp(shortest, longest)
-                    }
-                    Err(PeerError::NotDelegated) => Duration::ZERO,
-                    _ => election_timeout,
-                };
-                tokio::time::sleep(pause).await;
-            }
-            sent
-        };
+        // The view would keep old pages of the state in use.
+        drop(snapshot.snapshot);
         tokio::select! {
-            result = sending => Ok(result?),
+            result = self.install_snapshot(vote, &snapshot.meta) => Ok(result?),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }

@@ -2,4 +2,5 @@
 
 pub(crate) mod defragment;
 pub(crate) mod new_file;
+pub(crate) mod position;
 pub(crate) mod snapshot;

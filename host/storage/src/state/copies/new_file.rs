@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Read;
 use std::path::Path;
 
-use redb::Durability;
+use redb::{Durability, WriteTransaction};
 
 use super::snapshot::SnapshotReader;
 use crate::file::{remove_if_exists, unsynced_files};
@@ -16,19 +16,6 @@ use crate::state::rows::meta::write_applied_state;
 use crate::state::rows::row_writer::{Contents, RowWriter};
 use crate::tables::TableSpec;
 use crate::{AppliedState, FileOpener, StateFormat, StorageError, limits};
-
-/// Builds a state file from the first `size` bytes of `source`, while they arrive. Returns its applied
-/// state. After a failure, the caller must remove the file.
-pub fn receive(
-    source: impl Read,
-    size: u64,
-    path: &Path,
-    opener: &FileOpener,
-) -> Result<AppliedState, StorageError> {
-    let mut reader = SnapshotReader::new(source, size, path)?;
-    build(&mut reader, path, opener)?;
-    Ok(reader.applied_state().clone())
-}
 
 /// Builds a new state file from a snapshot. The snapshot's checksum is verified before the last
 /// transaction, which alone writes the applied state. Every chunk is synced, because one large fsync
@@ -46,13 +33,8 @@ fn fill(
     database: &GuardedDatabase,
     reader: &mut SnapshotReader<impl Read>,
 ) -> Result<(), StorageError> {
-    let tables = reader.tables().iter().map(|(id, name)| catalog::spec(*id, name));
-    let tables = catalog::joined(&[], tables).map_err(|error| match error {
-        // The header's checksum is not verified yet, so this may be damage to the snapshot.
-        StorageError::Corrupt { reason, .. } => reader.bad(&reason),
-        error => error,
-    })?;
-    let mut filling = Filling::new(reader.applied_state().format);
+    let tables = durable_tables(reader)?;
+    let mut filling = Filling::new(reader.applied_state().format, Contents::default());
     let mut chunk = Chunk::default();
     while reader.next_rows(&mut chunk, limits::ROW_CHUNK_BYTES)? {
         filling.append(database, &chunk)?;
@@ -60,19 +42,31 @@ fn fill(
     filling.finish(database, &tables, reader.applied_state())
 }
 
+/// The durable tables in a snapshot's header.
+pub(crate) fn durable_tables(
+    reader: &SnapshotReader<impl Read>,
+) -> Result<Vec<TableSpec>, StorageError> {
+    let tables = reader.tables().iter().map(|(id, name)| catalog::spec(*id, name));
+    catalog::joined(&[], tables).map_err(|error| match error {
+        // The header's checksum is not verified yet, so this may be damage to the snapshot.
+        StorageError::Corrupt { reason, .. } => reader.bad(&reason),
+        error => error,
+    })
+}
+
 /// The progress of a new file that is filled with ascending rows.
-struct Filling {
+pub(crate) struct Filling {
     format: StateFormat,
     contents: Contents,
 }
 
 impl Filling {
-    fn new(format: StateFormat) -> Self {
-        Self { format, contents: Contents::default() }
+    pub(crate) fn new(format: StateFormat, contents: Contents) -> Self {
+        Self { format, contents }
     }
 
     fn append(&mut self, database: &GuardedDatabase, chunk: &Chunk) -> Result<(), StorageError> {
-        self.begin(database, chunk)?.commit().map_err(failed)
+        self.begin(database, |_, writer| chunk.append_to(writer))?.commit().map_err(failed)
     }
 
     fn finish(
@@ -81,29 +75,39 @@ impl Filling {
         tables: &[TableSpec],
         applied_state: &AppliedState,
     ) -> Result<(), StorageError> {
-        let mut transaction = self.begin(database, &Chunk::default())?;
-        transaction.set_quick_repair(true);
-        // It may have tables that the initial state machine lacks. Without the list, a snapshot or a
-        // defragmentation could omit them.
-        catalog::record(&transaction, tables)?;
-        write_applied_state(&transaction, applied_state)?;
-        transaction.commit().map_err(failed)?;
-        database.file().wait_until_done().map_err(failed)
+        seal(database, self.begin(database, |_, _| Ok(()))?, tables, applied_state)
     }
 
-    fn begin(
+    /// Begins a durable transaction, and lets `write` add rows to it.
+    pub(crate) fn begin(
         &mut self,
         database: &GuardedDatabase,
-        chunk: &Chunk,
-    ) -> Result<redb::WriteTransaction, StorageError> {
+        write: impl FnOnce(&WriteTransaction, &mut RowWriter<'_>) -> Result<(), StorageError>,
+    ) -> Result<WriteTransaction, StorageError> {
         database.file().wait_for_room().map_err(failed)?;
         let mut transaction = database.begin_write().map_err(failed)?;
         transaction.set_durability(Durability::Immediate).map_err(failed)?;
         let mut writer = RowWriter::new(&transaction, self.contents, self.format)?;
-        chunk.append_to(&mut writer)?;
+        write(&transaction, &mut writer)?;
         self.contents = writer.finish()?;
         Ok(transaction)
     }
+}
+
+/// Commits the last transaction of a new file, which makes it a state, and waits for the disk.
+pub(crate) fn seal(
+    database: &GuardedDatabase,
+    mut transaction: WriteTransaction,
+    tables: &[TableSpec],
+    applied_state: &AppliedState,
+) -> Result<(), StorageError> {
+    transaction.set_quick_repair(true);
+    // It may have tables that the initial state machine lacks. Without the list, a snapshot or a
+    // defragmentation could omit them.
+    catalog::record(&transaction, tables)?;
+    write_applied_state(&transaction, applied_state)?;
+    transaction.commit().map_err(failed)?;
+    database.file().wait_until_done().map_err(failed)
 }
 
 /// A new state file that takes its rows from the caller, without a snapshot in between.
@@ -114,7 +118,8 @@ pub(crate) struct NewStateFile {
 
 impl NewStateFile {
     pub(crate) fn create(path: &Path, format: StateFormat) -> Result<Self, StorageError> {
-        Ok(Self { database: open_fresh(path, &unsynced_files())?, filling: Filling::new(format) })
+        let filling = Filling::new(format, Contents::default());
+        Ok(Self { database: open_fresh(path, &unsynced_files())?, filling })
     }
 
     pub(crate) fn append(&mut self, chunk: &Chunk) -> Result<(), StorageError> {

@@ -12,13 +12,14 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FallocateFlags, fallocate};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::position::Position;
 use crate::file::sync_directory;
 use crate::limits;
 use crate::private::create_private;
 use crate::state::rows::chunk::{COMPRESSED, Chunk, ROW_HEAD_BYTES, encode_row, fields};
 use crate::state::rows::value::Value;
 use crate::state::views::view::View;
-use crate::tables::{TableId, TableSpec, Tables};
+use crate::tables::{TableId, TableKind, TableSpec, Tables};
 use crate::{AppliedState, StateFormat, StorageError};
 
 const MAGIC: &[u8; 8] = b"INSTARSN";
@@ -32,6 +33,9 @@ pub(crate) enum Version {
     Plain = 2,
     /// Plain or compressed, as in the state file. Whatever reads state format 3 reads this too.
     Stored = 3,
+    /// Like `Stored`, for a transfer only. It can have derived tables, and a checksum that can be continued
+    /// from any `Position`.
+    Resumable = 4,
 }
 
 impl Version {
@@ -43,6 +47,8 @@ impl Version {
 /// The extension of a file that is read only once. Its disk space is released as it is read, so
 /// that it and the state that is built from it need little more room than one of them.
 pub const READ_ONCE_EXTENSION: &str = "once";
+/// The extension of a state file whose snapshot has not fully arrived. A start keeps such a file.
+pub const PARTIAL_EXTENSION: &str = "partial";
 
 /// Writes a view to a new file, and syncs the file and its directory.
 pub fn write(view: &View, path: &Path) -> Result<(), StorageError> {
@@ -119,6 +125,9 @@ pub(crate) fn head(
         head.extend_from_slice(&table.id.to_le_bytes());
         head.extend_from_slice(&(table.name.len() as u32).to_le_bytes());
         head.extend_from_slice(table.name.as_bytes());
+        if version == Version::Resumable {
+            head.push(u8::from(table.kind == TableKind::Derived));
+        }
     }
     head
 }
@@ -164,11 +173,10 @@ fn write_table(
             }
         }
     };
-    match version {
-        Version::Stored => view.scan_stored(table, &[], &mut write)?,
-        Version::Plain => {
-            view.scan(table, &[], &[], false, &mut |key, value| write(key, Value::plain(value)))?;
-        }
+    if version == Version::Plain {
+        view.scan(table, &[], &[], false, &mut |key, value| write(key, Value::plain(value)))?;
+    } else {
+        view.scan_stored(table, &[], &mut write)?;
     }
     failure.map_or(Ok(count), |error| Err(WriteError::Sink(error)))
 }
@@ -242,15 +250,14 @@ pub struct SnapshotReader<R = BufReader<SnapshotFile>> {
     reader: R,
     /// The header and trailer, which are hashed after the rows.
     framing: Vec<u8>,
+    /// The checksum of the rows before version 4.
     sum: Xxh3,
-    offset: u64,
+    position: Position,
     size: u64,
-    rows: u64,
     version: Version,
     applied_state: AppliedState,
     tables: Vec<(TableId, String)>,
-    /// The table and key of the previous row, to check that rows ascend.
-    last: Option<(TableId, Vec<u8>)>,
+    derived_tables: Vec<TableId>,
     ended: bool,
 }
 
@@ -268,19 +275,27 @@ impl SnapshotReader {
 }
 
 impl<R: Read> SnapshotReader<R> {
-    pub(super) fn new(source: R, size: u64, path: &Path) -> Result<Self, StorageError> {
+    fn new(source: R, size: u64, path: &Path) -> Result<Self, StorageError> {
+        let reader = Self::of_transfer(source, size, path)?;
+        if reader.version == Version::Resumable {
+            return Err(reader.bad("its version is 4, which only a transfer between members has"));
+        }
+        Ok(reader)
+    }
+
+    /// Also accepts version 4, whose rows include those of `derived_tables`.
+    pub(crate) fn of_transfer(source: R, size: u64, path: &Path) -> Result<Self, StorageError> {
         let mut reader = Self {
             path: path.to_owned(),
             reader: source,
             framing: Vec::new(),
             sum: Xxh3::new(),
-            offset: 0,
+            position: Position::default(),
             size,
-            rows: 0,
             version: Version::Plain,
             applied_state: AppliedState::default(),
             tables: Vec::new(),
-            last: None,
+            derived_tables: Vec::new(),
             ended: false,
         };
         reader.read_head()?;
@@ -294,29 +309,35 @@ impl<R: Read> SnapshotReader<R> {
         self.version = match self.number()? {
             2 => Version::Plain,
             3 => Version::Stored,
-            other => return Err(self.bad(&format!("its version is {other}, expected 2 or 3"))),
+            4 => Version::Resumable,
+            other => return Err(self.bad(&format!("its version is {other}, expected 2 to 4"))),
         };
         let length = self.number()?;
         let applied_state = self.bytes(length, limits::SNAPSHOT_APPLIED_STATE_BYTES)?;
         self.applied_state = AppliedState::decode(&applied_state)
             .ok_or_else(|| self.bad("its applied state has an unsupported version"))?;
-        if self.version == Version::Stored && self.applied_state.format < StateFormat::V3 {
+        if self.version != Version::Plain && self.applied_state.format < StateFormat::V3 {
             return Err(self.bad("its version is too new for its state format"));
         }
         let count = self.number()?;
         if count as usize > limits::STATE_TABLES {
             return Err(self.bad(&format!("{count} tables exceed the limit for a state")));
         }
+        let mut last = None;
         for _ in 0..count {
             let id = self.number()?;
             let length = self.number()?;
             let name = self.bytes(length, limits::MACHINE_NAME_BYTES)?;
             let name =
                 String::from_utf8(name).map_err(|_| self.bad("a table name is not UTF-8"))?;
-            if id == END || self.tables.last().is_some_and(|(last, _)| *last >= id) {
+            if id == END || last.replace(id) >= Some(id) {
                 return Err(self.bad(&format!("table {id} is out of order")));
             }
-            self.tables.push((id, name));
+            if self.version == Version::Resumable && self.array()? != [0] {
+                self.derived_tables.push(id);
+            } else {
+                self.tables.push((id, name));
+            }
         }
         Ok(())
     }
@@ -330,6 +351,30 @@ impl<R: Read> SnapshotReader<R> {
         &self.tables
     }
 
+    pub(crate) fn derived_tables(&self) -> &[TableId] {
+        &self.derived_tables
+    }
+
+    /// The bytes of the header, until `has_ended`.
+    pub(crate) fn head(&self) -> &[u8] {
+        &self.framing
+    }
+
+    /// The position after the rows that `next_rows` has returned, until `has_ended`.
+    pub(crate) fn position(&self) -> &Position {
+        &self.position
+    }
+
+    /// Declares that the source has only the bytes after this position left.
+    pub(crate) fn skip_to(&mut self, position: Position) {
+        self.position = position;
+    }
+
+    /// Whether all rows have been read, and the checksum has matched.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.ended
+    }
+
     /// Replaces the content of `chunk` with the next rows: at most `max_bytes` plus one row.
     /// Returns false, with an empty chunk, once all rows have been read and the checksum has
     /// matched.
@@ -339,15 +384,18 @@ impl<R: Read> SnapshotReader<R> {
             let mut head = [0; ROW_HEAD_BYTES];
             self.read(&mut head[..END_BYTES])?;
             if head[..END_BYTES] == END.to_le_bytes() {
-                self.sum.update(chunk.bytes());
                 self.framing.extend_from_slice(&head[..END_BYTES]);
                 self.end()?;
                 return Ok(!chunk.is_empty());
             }
             self.read(&mut head[END_BYTES..])?;
+            let start = chunk.bytes().len();
             self.read_row(head, chunk)?;
+            match self.version {
+                Version::Resumable => self.position.chain(&chunk.bytes()[start..]),
+                Version::Plain | Version::Stored => self.sum.update(&chunk.bytes()[start..]),
+            }
         }
-        self.sum.update(chunk.bytes());
         Ok(!chunk.is_empty())
     }
 
@@ -358,7 +406,9 @@ impl<R: Read> SnapshotReader<R> {
     ) -> Result<(), StorageError> {
         let [table, key_bytes, value_bytes] = fields(&head);
         let key_bytes = self.check_length(key_bytes, limits::SNAPSHOT_FIELD_BYTES)?;
-        let is_compressed = self.version == Version::Stored && value_bytes & COMPRESSED != 0;
+        let may_be_compressed =
+            self.version != Version::Plain && !self.derived_tables.contains(&table);
+        let is_compressed = may_be_compressed && value_bytes & COMPRESSED != 0;
         let value_bytes = if is_compressed { value_bytes & !COMPRESSED } else { value_bytes };
         let value_bytes = self.check_length(value_bytes, limits::SNAPSHOT_FIELD_BYTES)?;
         let content = chunk.push_row(head, key_bytes + value_bytes);
@@ -369,34 +419,32 @@ impl<R: Read> SnapshotReader<R> {
             return Err(self.bad("a compressed value has an invalid length"));
         }
         self.check_order(table, key)?;
-        self.rows += 1;
+        self.position.rows += 1;
         Ok(())
     }
 
     fn check_order(&mut self, table: TableId, key: &[u8]) -> Result<(), StorageError> {
-        if !self.tables.iter().any(|(id, _)| *id == table) {
+        if !self.tables.iter().any(|(id, _)| *id == table) && !self.derived_tables.contains(&table)
+        {
             return Err(self.bad(&format!("a row belongs to undeclared table {table}")));
         }
-        let ascends = self
-            .last
-            .as_ref()
-            .is_none_or(|(last, before)| (*last, before.as_slice()) < (table, key));
-        if !ascends {
+        let last = &mut self.position;
+        if last.rows > 0 && (last.table, last.key.as_slice()) >= (table, key) {
             return Err(self.bad("its rows are out of order"));
         }
-        let last = self.last.get_or_insert_default();
-        last.0 = table;
-        last.1.clear();
-        last.1.extend_from_slice(key);
+        last.table = table;
+        key.clone_into(&mut last.key);
         Ok(())
     }
 
     fn end(&mut self) -> Result<(), StorageError> {
         let count = u64::from_le_bytes(self.array()?);
-        if count != self.rows {
-            return Err(
-                self.bad(&format!("it has {} rows, but its trailer says {count}", self.rows))
-            );
+        let rows = self.position.rows;
+        if count != rows {
+            return Err(self.bad(&format!("it has {rows} rows, but its trailer says {count}")));
+        }
+        if self.version == Version::Resumable {
+            self.sum = self.position.checksum_of_rows();
         }
         self.sum.update(&self.framing);
         let expected = self.sum.digest();
@@ -404,7 +452,7 @@ impl<R: Read> SnapshotReader<R> {
         if found != expected {
             return Err(self.bad("its checksum is wrong"));
         }
-        if self.offset != self.size {
+        if self.position.offset != self.size {
             return Err(self.bad("it has trailing data"));
         }
         self.ended = true;
@@ -430,7 +478,7 @@ impl<R: Read> SnapshotReader<R> {
     /// Rejects a length that exceeds `limit` or the rest of the file.
     fn check_length(&self, length: u32, limit: usize) -> Result<usize, StorageError> {
         let length = length as usize;
-        if length > limit || self.offset + length as u64 > self.size {
+        if length > limit || self.position.offset + length as u64 > self.size {
             return Err(self.bad(&format!("length {length} exceeds the file size or the limit")));
         }
         Ok(length)
@@ -448,13 +496,16 @@ impl<R: Read> SnapshotReader<R> {
             ErrorKind::UnexpectedEof => self.bad("it is truncated"),
             _ => StorageError::path(&self.path, error),
         })?;
-        self.offset += bytes.len() as u64;
+        self.position.offset += bytes.len() as u64;
         Ok(())
     }
 
     pub(crate) fn bad(&self, reason: &str) -> StorageError {
         let file = self.path.display().to_string();
-        StorageError::Corrupt { file, reason: format!("at byte {}: {reason}", self.offset) }
+        StorageError::Corrupt {
+            file,
+            reason: format!("at byte {}: {reason}", self.position.offset),
+        }
     }
 }
 

@@ -78,7 +78,16 @@ impl Chunk {
 
     /// Appends the rows to the end of their tables.
     pub(crate) fn append_to(&self, writer: &mut RowWriter<'_>) -> Result<(), StorageError> {
-        let mut rows = self.rows().peekable();
+        self.append_except(&[], writer)
+    }
+
+    /// Like `append_to`, without the rows of the tables in `skipped`.
+    pub(crate) fn append_except(
+        &self,
+        skipped: &[TableId],
+        writer: &mut RowWriter<'_>,
+    ) -> Result<(), StorageError> {
+        let mut rows = self.rows().filter(|(table, ..)| !skipped.contains(table)).peekable();
         while let Some((table, ..)) = rows.peek().copied() {
             let of_table = std::iter::from_fn(|| rows.next_if(|(of, ..)| *of == table));
             writer.append(table, of_table.map(|(_, key, value)| (key, value)))?;

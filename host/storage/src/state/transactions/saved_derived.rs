@@ -11,7 +11,7 @@
 //!   Records are loaded only for exactly that applied state.
 //! - Nothing is saved until the derived tables are complete (`Saver::start`), or in format 1.
 //! - The records are local: they are in no snapshot, backup or quota, and a defragmentation drops
-//!   them.
+//!   them. The receiver of a snapshot writes its own, from the derived rows that it is sent.
 //!
 //! A record is its kind (1 byte: 1 for a slice of a copy, 2 for changes), the length of its rows (4 bytes), and the
 //! rows as an LZ4 block. Rows are encoded as in a snapshot, and a value length of `ff ff ff ff` is a deletion. The
@@ -97,9 +97,15 @@ impl Saver {
     /// Starts saving from scratch, for tables that were not loaded from this file, or that have changed too
     /// much for the existing copy to be kept.
     pub(crate) fn start(&mut self) {
+        self.stop();
+        self.is_started = true;
+    }
+
+    /// Stops saving, because the tables are about to be replaced.
+    pub(crate) fn stop(&mut self) {
         let records = self.records.clone();
         let saved_at = self.saved_at;
-        *self = Self { is_started: true, records, saved_at, ..Self::default() };
+        *self = Self { records, saved_at, ..Self::default() };
     }
 
     pub(crate) fn is_started(&self) -> bool {
@@ -265,6 +271,34 @@ pub(crate) struct Update {
 }
 
 impl Update {
+    /// Adds ascending rows to the first copy in a new file. `records` counts the records of that copy.
+    pub(crate) fn of_copy<'a>(
+        records: &mut u64,
+        rows: impl Iterator<Item = (TableId, &'a [u8], &'a [u8])>,
+    ) -> Self {
+        let mut update = Self::default();
+        let mut rows = rows.peekable();
+        while let Some(&(table, ..)) = rows.peek() {
+            let mut slice = Vec::new();
+            while slice.len() < limits::DERIVED_RECORD_BYTES
+                && let Some((_, key, value)) = rows.next_if(|(of, ..)| *of == table)
+            {
+                encode((table, key, Some(value)), &mut slice);
+            }
+            update.added.push((*records, SLICE, slice));
+            *records += 1;
+        }
+        update
+    }
+
+    /// Declares that the first copy is complete with so many records.
+    pub(crate) fn complete_copy(&mut self, records: u64, applied_state: &AppliedState) {
+        // A header without records is never read.
+        if records > 0 {
+            self.header = Some([0, records, checksum(applied_state)]);
+        }
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.added.iter().map(|(.., content)| content.len()).sum()
     }

@@ -48,6 +48,8 @@ pub struct View {
     size: Size,
     /// See `WriteBuffer::first_uncounted_deletion`.
     deleted_at: Option<u64>,
+    /// Whether the derived tables are known to match the durable ones. Never set in a private view.
+    pub(crate) has_complete_derived: bool,
 }
 
 impl std::fmt::Debug for View {
@@ -78,6 +80,7 @@ impl View {
             tables,
             size,
             deleted_at,
+            has_complete_derived: false,
         }
     }
 
@@ -101,7 +104,12 @@ impl View {
     /// Fails once the disk needs the pages that this view keeps from being reused. A task that holds the view
     /// for as long as a client takes to read must then stop.
     pub fn check_pinned(&self) -> Result<(), MustEnd> {
-        self.budget().check_pinned(self.stored.pin.bytes())
+        self.budget().check_pinned(self.pinned_bytes())
+    }
+
+    /// The size of the pages that this view keeps from being reused.
+    pub fn pinned_bytes(&self) -> u64 {
+        self.stored.pin.bytes()
     }
 
     /// Whether the rows that were deleted up to this applied index have been removed from the file, and so no
@@ -122,6 +130,14 @@ impl View {
         let mut tables: Vec<TableSpec> = tables.cloned().collect();
         tables.sort_by_key(|spec| spec.id);
         tables
+    }
+
+    /// The derived tables, or none if they may be incomplete.
+    pub(crate) fn complete_derived_tables(&self) -> Vec<TableSpec> {
+        if !self.has_complete_derived {
+            return Vec::new();
+        }
+        self.specs.iter().filter(|spec| spec.kind == TableKind::Derived).cloned().collect()
     }
 
     /// A private view that also has the tables which this one lacks, empty and in memory. Writes to
@@ -188,6 +204,7 @@ impl View {
             tables: self.tables.clone(),
             size: self.size.clone(),
             deleted_at: self.deleted_at,
+            has_complete_derived: false,
         }
     }
 

@@ -63,8 +63,10 @@ impl State {
         applied_state: AppliedState,
         derived: Option<Rebuild>,
     ) -> Result<Arc<View>, StorageError> {
-        let view = self.commit(writes, applied_state)?;
-        let Some(derived) = derived else { return Ok(view) };
+        let Some(derived) = derived else { return self.commit(writes, applied_state) };
+        // The old tables do not belong to the new applied state, so they are neither saved nor sent with it.
+        self.saver.stop();
+        self.commit(writes, applied_state)?;
         self.rebuild(|_| Ok::<_, StorageError>(derived))?;
         Ok(self.view())
     }

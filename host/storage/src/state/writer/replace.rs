@@ -24,8 +24,8 @@ use crate::{StorageError, TableSpec};
 
 impl State {
     /// Replaces the state with the file that `snapshot::receive` has built on the same file system.
-    /// Derived tables are empty afterwards, and readers see the old state until `rebuild` or the next
-    /// commit.
+    /// Derived tables are empty afterwards, and readers see the old state until `load_derived`, `rebuild`
+    /// or the next commit.
     ///
     /// A crash leaves either the old state or the new one. A file whose tables do not fit changes
     /// nothing, and the state remains usable. Views of the old state remain valid. The old file is not

@@ -226,7 +226,9 @@ impl State {
     }
 
     pub(crate) fn refresh(&mut self, applied_state: AppliedState) {
-        self.latest = Arc::new(self.view_with(&self.derived, applied_state));
+        let mut view = self.view_with(&self.derived, applied_state);
+        view.has_complete_derived = self.saver.is_started();
+        self.latest = Arc::new(view);
         let live_keys = self.specs.iter().find(|spec| spec.name == LIVE_KEYS).map(|spec| spec.id);
         let index = self.derived.iter().filter(|(id, _)| live_keys.is_none_or(|it| it == *id));
         self.budget.set_tombstone_bytes(index.map(|(_, table)| table.rows.bytes()).sum());

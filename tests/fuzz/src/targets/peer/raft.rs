@@ -190,8 +190,14 @@ pub fn check_snapshot(input: &[u8]) -> bool {
 
     let directory = scratch();
     let files = || std::fs::read_dir(directory.path()).expect("a directory").count();
-    let received =
-        block_on(receive_snapshot(directory.path(), &DiskBudget::default(), 1, header, chunks));
+    let (partials, budget) = (Partials::new(directory.path().to_owned()), DiskBudget::default());
+    let may_resume = header.snapshot_id != 0;
+    let received = block_on(async {
+        receive_snapshot(&partials, partials.claim(1).await, &budget, header, chunks).await
+    });
+    if may_resume {
+        block_on(partials.discard(Duration::ZERO));
+    }
     let is_accepted = received.is_ok();
     assert!(is_true || !is_accepted, "the header does not describe the snapshot");
     assert_eq!(files(), usize::from(is_accepted));
