@@ -1,5 +1,6 @@
 //! One run, as the clients' host drives it: the cluster starts, works under faults, recovers, and
-//! is checked. A backlog of leases, or an operator's disaster, may follow with faults of its own.
+//! is checked. A backlog of leases, an interrupted snapshot transfer or an operator's disaster may
+//! follow, with faults of their own.
 //!
 //! The work covers keys, watches, leases, compaction, permissions, membership, state machine upgrades, modules,
 //! backups, the archive and defragmentation, also from heavy clients. Each file in tests/sim/src/work states its own
@@ -25,7 +26,7 @@ use crate::plan::Work;
 use crate::work::membership::Deployment;
 use crate::work::{
     Actor, archive, auth, backlog, backups, bursts, heavy, leases, machines, maintenance,
-    membership, modules, recording, watches,
+    membership, modules, recording, transfers, watches,
 };
 use crate::world::world;
 use crate::{faults, progress, recovery};
@@ -102,6 +103,10 @@ pub async fn run() -> Result<Duration> {
         expire_backlog(actor).await?;
     }
     check_idle_cluster(actor, &mut deployment).await?;
+    if transfers::is_planned() && repair::voters().len() >= 3 && world().has_spare_starts() {
+        transfers::interrupt(actor).await?;
+        recovery::check_states(actor).await?;
+    }
     logins.iter().for_each(JoinHandle::abort);
     restore(actor, backup, end, &timeline).await?;
     Ok(recovered - healed)

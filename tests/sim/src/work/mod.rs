@@ -15,6 +15,7 @@ pub mod maintenance;
 pub mod membership;
 pub mod modules;
 pub mod recording;
+pub mod transfers;
 pub mod watches;
 
 use std::cell::{Cell, RefCell};

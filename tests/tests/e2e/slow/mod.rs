@@ -34,6 +34,7 @@ pub const CASES: &[Case] = &tests::cases![
     resumed_snapshots::cut_connection_repeats_little,
     resumed_snapshots::killed_receiver_repeats_little,
     resumed_snapshots::transfer_ends_although_the_log_grows_quickly: slow,
+    resumed_snapshots::receiver_that_cannot_dial_repeats_little: slow,
     resumed_snapshots::lost_source_is_replaced: slow,
     outages::leases_outlive_a_lost_quorum,
     outages::lease_expires_across_leader_changes,

@@ -8,7 +8,7 @@ use instar_storage::snapshot::Progress;
 use rand::distr::{Alphanumeric, SampleString};
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, Shape};
+use tests::cluster::{Cluster, ClusterSpec, Program, Shape, free_port};
 use tests::wait::{Wait, until};
 
 use super::{burst, first_log_index, roles, with_short_log, write_until_purged};
@@ -27,32 +27,41 @@ async fn put_values(client: &Client, prefix: &str, count: u64) -> Result<()> {
     Ok(())
 }
 
-/// A follower that is being sent a snapshot by the leader, which is the only source that it can reach.
+/// Stops a member, and writes a state that it can get only from a snapshot.
+async fn leave_behind(cluster: &mut Cluster, leader: usize, receiver: usize) -> Result<()> {
+    cluster.members[receiver].kill();
+    let client = cluster.client(leader);
+    put_values(&client, "large/", VALUES).await?;
+    write_until_purged(cluster, leader, client.status().await?.raft_index).await
+}
+
+/// A member that is being sent a snapshot by the leader, which is the only source that it can reach.
 struct Transfer {
     cluster: Cluster,
     leader: usize,
     receiver: usize,
-    other: usize,
     /// What the link had carried before the transfer.
     earlier_bytes: u64,
 }
 
 impl Transfer {
-    /// Returns when about half of the snapshot has arrived. The link then carries nothing more.
+    /// Like `begin`, for a follower in a new cluster of three.
     async fn stopped_halfway(ctx: &TestContext) -> Result<Self> {
         let mut cluster = with_short_log(ctx).with_links().start().await?;
         let [leader, receiver, other] = roles(&cluster).await?;
-        cluster.members[receiver].kill();
-        let client = cluster.client(leader);
-        put_values(&client, "large/", VALUES).await?;
-        write_until_purged(&cluster, leader, client.status().await?.raft_index).await?;
+        leave_behind(&mut cluster, leader, receiver).await?;
         cluster.set_cut(receiver, other, true)?;
+        Self::begin(cluster, leader, receiver).await
+    }
+
+    /// Starts the receiver. Returns when half of the snapshot has arrived, and the link carries nothing more.
+    async fn begin(mut cluster: Cluster, leader: usize, receiver: usize) -> Result<Self> {
         // An unlimited link would have megabytes in flight, which is much of so small a state.
         cluster.shape_link(leader, receiver, Shape::throttled(STATE_BYTES))?;
         let earlier_bytes = cluster.carried_bytes(leader, receiver)?;
         cluster.cut_after(leader, receiver, STATE_BYTES / 2)?;
         cluster.members[receiver].spawn()?;
-        let transfer = Self { cluster, leader, receiver, other, earlier_bytes };
+        let transfer = Self { cluster, leader, receiver, earlier_bytes };
         Wait::new("the receiver has stored what has arrived")
             .eventually(async || {
                 let path = transfer.files()?.pop().context("there is no file")?;
@@ -112,10 +121,28 @@ pub async fn killed_receiver_repeats_little(ctx: TestContext) -> Result<Verdict>
     transfer.expect_few_repeated_bytes().await
 }
 
+/// The leader listens at another port than it advertises, so it must send the snapshot on its own connection.
+pub async fn receiver_that_cannot_dial_repeats_little(ctx: TestContext) -> Result<Verdict> {
+    let spec = ClusterSpec::new(Program::Instar, 1, &ctx.directory).with_links();
+    let spec = spec.flag("snapshot-count", 100).flag("snapshot-catchup-entries", 100);
+    let mut cluster = spec.start().await?;
+    let receiver = cluster.grow(0, true).await?;
+    leave_behind(&mut cluster, 0, receiver).await?;
+    cluster.members[0].kill();
+    cluster.members[0].set_flag("listen-peer-urls", &format!("http://127.0.0.1:{}", free_port()));
+    cluster.members[0].start().await?;
+    let mut transfer = Transfer::begin(cluster, 0, receiver).await?;
+    transfer.cluster.members[receiver].kill();
+    transfer.reconnect()?;
+    transfer.cluster.members[receiver].spawn()?;
+    transfer.expect_few_repeated_bytes().await
+}
+
 /// While the receiver is down, the log grows by more than the state, and the other follower purges it.
 pub async fn transfer_ends_although_the_log_grows_quickly(ctx: TestContext) -> Result<Verdict> {
     let mut transfer = Transfer::stopped_halfway(&ctx).await?;
-    let Transfer { leader, receiver, other, .. } = transfer;
+    let Transfer { leader, receiver, .. } = transfer;
+    let other = (receiver + 1) % 3;
     transfer.cluster.members[receiver].kill();
     let client = transfer.cluster.client(leader);
     put_values(&client, "large/", VALUES + VALUES / 4).await?;

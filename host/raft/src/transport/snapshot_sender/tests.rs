@@ -85,7 +85,7 @@ impl Link {
         let (header, parts) = self.request(applied_index).await;
         let offset = header.offset;
         let received = self.receive(header, parts).await.expect("a valid snapshot");
-        assert_eq!(self.partials.source_ids().await, []);
+        assert!(self.partials.source_ids().await.is_empty());
         (offset, received.snapshot.meta.last_log_id.expect("an entry").index)
     }
 
