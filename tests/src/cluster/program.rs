@@ -1,6 +1,6 @@
 //! The servers that a member can run, Instar and etcd, and their binaries.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::OnceLock;
 
