@@ -126,7 +126,8 @@ pub async fn receiver_that_cannot_dial_repeats_little(ctx: TestContext) -> Resul
     let spec = ClusterSpec::new(Program::Instar, 1, &ctx.directory).with_links();
     let spec = spec.flag("snapshot-count", 100).flag("snapshot-catchup-entries", 100);
     let mut cluster = spec.start().await?;
-    let receiver = cluster.grow(0, true).await?;
+    let receiver = cluster.add_replica(0, "").await?;
+    cluster.members[receiver].start().await?;
     leave_behind(&mut cluster, 0, receiver).await?;
     cluster.members[0].kill();
     cluster.members[0].set_flag("listen-peer-urls", &format!("http://127.0.0.1:{}", free_port()));
