@@ -24,10 +24,13 @@ pub async fn compare_digests(
 }
 
 /// Whether the last applied entry is of the latest known leader. Until then, another digest may only mean that
-/// the cluster has lost this member's entries, which is no corruption.
+/// the cluster has lost this member's entries, which is no corruption. Members that have lost their votes can
+/// elect a second leader in the same term, so neither the term nor the stored vote is enough.
 pub fn has_leaders_log(status: &MemberStatus, views: &instar_storage::Views) -> bool {
     let applied = views.latest().applied_state().applied;
-    status.leader.id().is_some() && applied.is_some_and(|last| last.term == status.leader.term())
+    let leader = &status.leader;
+    leader.was_reached()
+        && applied.is_some_and(|it| it.term == leader.term() && Some(it.leader_id) == leader.id())
 }
 
 /// Whether another voter has applied the entry at `index`, which is committed.

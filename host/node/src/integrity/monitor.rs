@@ -143,7 +143,8 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier, has
         }
         skipped += 1;
         let is_due = compared_index != Some(applied) || skipped >= IDLE_INTERVALS;
-        if is_due && has_leaders_log(&node.status, &views) {
+        let has_leader = node.raft.peers().live_leader().is_some();
+        if is_due && has_leader && has_leaders_log(&node.status, &views) {
             let agrees = check_digests(&node).await;
             (compared_index, skipped) = (agrees.then_some(applied), 0);
         }

@@ -88,10 +88,16 @@ impl LeaderStatus {
         }
     }
 
-    /// Waits until this member has led, or a leader has connected to it. A member that has moved can
-    /// still call the leader of its stored vote, but gets no entries.
+    /// Whether this member has led, or a leader has connected to it, since it started. Until then, the known
+    /// leader is only that of the stored vote.
+    pub fn was_reached(&self) -> bool {
+        self.was_reached.load(Ordering::Acquire)
+    }
+
+    /// Waits for [`Self::was_reached`]. A member that has moved can still call the leader of its stored
+    /// vote, but gets no entries.
     pub async fn wait_reached(&self) {
-        self.wait_for(|_| self.was_reached.load(Ordering::Acquire)).await;
+        self.wait_for(|_| self.was_reached()).await;
     }
 
     pub(crate) fn note_reached(&self) {
