@@ -48,11 +48,13 @@
 //!
 //! # The cost of other work
 //!
-//! - A permission check takes one index lookup for each of the user's roles. Its cost does not grow with the number of
-//!   permissions in a role, or with the number of keys attached to a lease.
+//! - A permission check usually takes one index lookup. For a denied key, or a user with fewer than eight roles, it takes
+//!   up to one for each role. Its cost does not grow with the number of permissions in a role, or with the number of
+//!   keys attached to a lease.
 //! - Counting the keys in a range takes logarithmic time at the current revision. The same holds at a recent revision,
 //!   because each member remembers the last 1 MiB of keys that were created or deleted since it started. At an older
-//!   revision, a count may scan the keys.
+//!   revision, a count may scan the keys. A paged list does that at most once on each member, because the member
+//!   remembers the counts of about its last 1,000 pages.
 //! - The time of a range delete grows with the number and length of its keys. It reads their values only for `prev_kv`,
 //!   or for a module that reacts to those keys.
 //! - The member's caches grow with the state file, except during a backup or another long read.
