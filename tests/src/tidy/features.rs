@@ -23,14 +23,17 @@ fn name(line: &str) -> &str {
 
 #[test]
 fn each_crate_has_the_features_of_the_whole_workspace() {
-    let whole = tree(&["--workspace"]);
     let users = tree(&["--workspace", "--invert=test-support", "--depth=1"]);
     assert!(users.iter().any(|line| name(line) == "instar-api"), "{users:?}");
     let mut wanted = BTreeSet::new();
-    for user in users.iter().map(|line| name(line)) {
-        let own = tree(&["--package", user]);
-        for different in own.difference(&whole).filter(|line| name(line) != user) {
-            wanted.extend(whole.iter().filter(|line| name(line) == name(different)).cloned());
+    // Among all edges, the copy of a crate for build scripts can hide that the other copy lacks a feature.
+    for edges in ["--edges=normal,dev,build", "--edges=normal,dev,no-proc-macro"] {
+        let whole = tree(&["--workspace", edges]);
+        for user in users.iter().map(|line| name(line)) {
+            let own = tree(&["--package", user, edges]);
+            for different in own.difference(&whole).filter(|line| name(line) != user) {
+                wanted.extend(whole.iter().filter(|line| name(line) == name(different)).cloned());
+            }
         }
     }
     expect_none("ask for these features in tests/support/Cargo.toml", &Vec::from_iter(wanted));
