@@ -96,20 +96,27 @@ pub async fn run() -> Result<Duration> {
     let (timeline, compacted) = (recording.timeline(), recording.compacted.get());
     recording::check(operations, timeline.clone())?;
     watchers.iter().try_for_each(|it| watches::check(it, &timeline, (compacted, end)))?;
+    run_later_faults(actor, &mut deployment).await?;
+    logins.iter().for_each(JoinHandle::abort);
+    restore(actor, backup, end, &timeline).await?;
+    Ok(recovered - healed)
+}
+
+/// The faults that follow the recorded work, and the checks of the cluster between them.
+async fn run_later_faults(actor: &mut Actor, deployment: &mut Deployment) -> Result<()> {
+    let plan = &world().plan;
     if let Some(fault) = plan.lasting_fault {
         progress::check(actor, fault).await?;
     }
     if plan.has(Work::LeaseBacklog) && world().has_spare_starts() {
         expire_backlog(actor).await?;
     }
-    check_idle_cluster(actor, &mut deployment).await?;
+    check_idle_cluster(actor, deployment).await?;
     if transfers::is_planned() && repair::voters().len() >= 3 && world().has_spare_starts() {
         transfers::interrupt(actor).await?;
         recovery::check_states(actor).await?;
     }
-    logins.iter().for_each(JoinHandle::abort);
-    restore(actor, backup, end, &timeline).await?;
-    Ok(recovered - healed)
+    Ok(())
 }
 
 async fn expire_backlog(actor: &mut Actor) -> Result<()> {
