@@ -70,8 +70,8 @@ pub use set_aside::{
     has_set_aside, set_aside,
 };
 pub use state::{
-    Checkpoints, Defragmentation, KeySet, KeySetBuilder, Overlay, Rebuild, Savepoint, Scrub,
-    Scrubbed, Size, State, Upkeep, View, Views, Writes, snapshot,
+    Checkpoints, Defragmentation, KeySet, KeySetBuilder, Overlay, Rebuild, RowPages, Savepoint,
+    Scrub, Scrubbed, Size, State, Upkeep, View, Views, Writes, snapshot,
 };
 pub use tables::{
     Checksum, ChecksumRequest, PastCount, TableId, TableKind, TableSpec, Tables, Visit, VisitValue,

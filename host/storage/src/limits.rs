@@ -85,7 +85,7 @@ pub const OVERLAY_ARENA_BYTES: usize = 64 << 10;
 /// The size of the first arena block. Most batches are one small entry, and small allocations are
 /// cheap.
 pub const OVERLAY_FIRST_ARENA_BYTES: usize = 1 << 10;
-/// An overlay spills its rows once it holds this many deletions, or deletions of keys of this size. A
+/// An overlay spills its rows once it holds this many deletions, or deletions of keys or rows of reactions of this size. A
 /// deleted key takes about 900 bytes there, with the rows that record it, and five times its own size.
 pub const SPILL_DELETIONS: usize = 16 << 10;
 pub const SPILL_KEY_BYTES: usize = 1 << 20;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_runtime::{Fault, Hook, KeyValue, LocalFailure, Rejection, TouchedKey, Written};
+use instar_storage::RowPages;
 
 use super::active::ActiveModule;
 use super::changes::{Changed, Changes, Page};
@@ -41,8 +42,9 @@ struct Reaction<'a> {
     module: &'a ActiveModule,
     keys: Arc<KeyWrites>,
     granted: Vec<(i64, u32)>,
-    /// The rows and timers of each page.
+    /// The rows and timers of each page. If the request has several pages, their rows are in `rows` instead.
     stored: Vec<Written>,
+    rows: RowPages,
     bytes: usize,
     /// The part of `bytes` that is in `keys`.
     key_bytes: usize,
@@ -189,6 +191,7 @@ impl<'a> Reactions<'a> {
             keys: Arc::default(),
             granted: Vec::new(),
             stored: Vec::new(),
+            rows: RowPages::default(),
             bytes: 0,
             key_bytes: 0,
             has_failed: false,
@@ -315,9 +318,32 @@ impl Reaction<'_> {
             self.module.code.log_error(entry.index, &text);
         }
         if changes.is_some() {
-            entry.store(self.module, written.clone())?;
+            self.store_page(entry, written.clone())?;
+            let (number, rows) = (self.stored.len() as u32, std::mem::take(&mut written.rows));
+            self.rows.insert(number, rows, entry.draft.tables()?.base().budget());
         }
         self.stored.push(written);
+        Ok(())
+    }
+
+    /// Writes the rows and timers of one page among several. All pages together may not fit in memory.
+    fn store_page(&self, entry: &mut EntryContext<'_, '_>, written: Written) -> Result<(), Stop> {
+        let (rows, bytes) = (written.rows.len(), written.bytes());
+        entry.store(self.module, written)?;
+        entry.draft.overlay()?.count_bulk_writes(rows, bytes);
+        Ok(())
+    }
+
+    /// Writes the rows and timers of all pages, to a draft that has none of them.
+    fn store_all(&self, entry: &mut EntryContext<'_, '_>) -> Result<(), Stop> {
+        for (number, written) in (0..).zip(&self.stored) {
+            let rows = self.rows.get(number)?;
+            if rows.is_empty() {
+                entry.store(self.module, written.clone())?;
+            } else {
+                self.store_page(entry, Written { rows, ..written.clone() })?;
+            }
+        }
         Ok(())
     }
 
@@ -370,7 +396,7 @@ fn apply_with<'a>(
         log_dropped_puts(entry, &added)?;
     }
     for reaction in reactions {
-        reaction.stored.iter().try_for_each(|it| entry.store(reaction.module, it.clone()))?;
+        reaction.store_all(entry)?;
     }
     Ok(body)
 }

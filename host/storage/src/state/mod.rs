@@ -40,6 +40,7 @@ mod writer;
 pub use self::copies::defragment::Defragmentation;
 pub use self::derived::{KeySet, KeySetBuilder};
 pub use self::file::size::Size;
+pub use self::pending::spill::row_pages::RowPages;
 pub use self::pending::writes::Writes;
 pub use self::upkeep::schedule::{Checkpoints, Upkeep};
 pub use self::upkeep::scrub::{Scrub, Scrubbed};

@@ -2,8 +2,8 @@
 //!
 //! If a batch traps, its overlay is dropped and the state is unaffected. Each table's writes are in
 //! one ordered map, with a separate undo log for the current entry, so reading one's own writes
-//! takes one lookup. Only deletes can write more than their requests hold, so after many deletions the
-//! maps are spilled (`spill`).
+//! takes one lookup. Only deletes, and the reactions of modules to them, can write more than their requests
+//! hold. After many such writes the maps are spilled (`spill`).
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -31,8 +31,8 @@ pub struct Overlay {
     base: Arc<View>,
     tables: Vec<(TableId, TableWrites)>,
     spilled: Spilled,
-    /// The number of deletions since the last spill, and the size of their keys.
-    deleted: (usize, usize),
+    /// The number of deletions and other bulk writes since the last spill, and their size.
+    bulk_writes: (usize, usize),
     /// The sequence number of the current entry within the batch.
     entry: u64,
     /// The rows that were replaced, in order: by the current entry, and by all entries since the
@@ -70,7 +70,7 @@ impl Overlay {
             base,
             tables,
             spilled: Spilled::default(),
-            deleted: (0, 0),
+            bulk_writes: (0, 0),
             entry: 0,
             undo: Vec::new(),
             entry_start: 0,
@@ -106,7 +106,7 @@ impl Overlay {
 
     pub fn delete(&mut self, table: TableId, key: &[u8]) -> Result<(), StorageError> {
         self.write_deletion(table, key)?;
-        self.count_deletion(key);
+        self.count_bulk_writes(1, key.len());
         Ok(())
     }
 
@@ -121,19 +121,19 @@ impl Overlay {
             },
         };
         self.spilled.hash_searched_runs(table)?;
-        self.count_deletion(key);
+        self.count_bulk_writes(1, key.len());
         Ok(existed)
     }
 
-    /// Spills all rows if that is due.
-    fn count_deletion(&mut self, key: &[u8]) {
-        let (rows, key_bytes) = self.deleted;
-        self.deleted = (rows + 1, key_bytes + key.len());
-        if rows >= SPILL_DELETIONS || key_bytes >= limits::SPILL_KEY_BYTES {
+    /// Counts rows whose number the size of their request does not bound, and spills all rows if that is due.
+    pub fn count_bulk_writes(&mut self, new_rows: usize, new_bytes: usize) {
+        let (rows, bytes) = self.bulk_writes;
+        self.bulk_writes = (rows + new_rows, bytes + new_bytes);
+        if rows >= SPILL_DELETIONS || bytes >= limits::SPILL_KEY_BYTES {
             for (table, writes) in &mut self.tables {
                 self.spilled.add(*table, &writes.take(), self.base.budget());
             }
-            self.deleted = (0, 0);
+            self.bulk_writes = (0, 0);
         }
     }
 

@@ -10,6 +10,7 @@
 //! - When rows are spilled depends on the batch, so it changes no result.
 
 mod chunk_store;
+pub(crate) mod row_pages;
 mod run;
 
 use std::collections::HashSet;
