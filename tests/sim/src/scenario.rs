@@ -112,7 +112,7 @@ async fn run_later_faults(actor: &mut Actor, deployment: &mut Deployment) -> Res
         expire_backlog(actor).await?;
     }
     check_idle_cluster(actor, deployment).await?;
-    if transfers::is_planned() && repair::voters().len() >= 3 && world().has_spare_starts() {
+    if transfers::is_planned() && world().has_spare_starts() {
         transfers::interrupt(actor).await?;
         recovery::check_states(actor).await?;
     }

@@ -31,8 +31,12 @@ pub fn is_planned() -> bool {
     plan.limits.contains_key("TRANSFER_SAVE_BYTES") && plan.log_entries() <= LONGEST_LOG
 }
 
-/// Call it without faults, in a cluster that has a voter to spare.
+/// Call it without faults. It does nothing unless the cluster has a voter to spare.
 pub async fn interrupt(actor: &mut Actor) -> Result<()> {
+    let members = actor.retry("list the members", async |client| client.members().await).await?;
+    if members.iter().filter(|member| !member.is_learner).count() < 3 {
+        return Ok(());
+    }
     let leader = actor.leader().await.context("there is no leader")?;
     let followers = member_hosts().filter(|host| *host != leader);
     let host = followers.choose(&mut actor.random).context("there is no follower")?;
