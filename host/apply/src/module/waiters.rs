@@ -59,8 +59,8 @@ impl State {
 
 /// What a committed batch has changed.
 pub(crate) struct Changes<'a> {
-    /// Rows of the host table.
-    pub rows: &'a [Bytes],
+    /// Rows of the host table. `None` if any of them may have changed.
+    pub rows: Option<&'a [Bytes]>,
     /// `None` unless the batch's events were built for watchers.
     pub events: Option<&'a [Arc<WatchEvent>]>,
     pub outcomes: &'a [Outcome],
@@ -149,11 +149,14 @@ impl Waiters {
         self.0.lock().wake_all();
     }
 
-    /// The keys of the host table's rows among a batch's writes.
-    pub(crate) fn rows_of(writes: &Writes) -> Result<Vec<Bytes>, StorageError> {
+    /// The keys of the host table's rows among a batch's writes. `None` if the batch is too large for memory.
+    pub(crate) fn rows_of(writes: &Writes) -> Result<Option<Vec<Bytes>>, StorageError> {
+        if writes.has_spilled() {
+            return Ok(None);
+        }
         let mut rows = Vec::new();
         writes.visit(HOST_TABLE, |key, _| rows.push(Bytes::copy_from_slice(key)))?;
-        Ok(rows)
+        Ok(Some(rows))
     }
 
     /// Wakes the subscriptions to a batch's changes. `view` has committed the batch.
@@ -168,7 +171,11 @@ impl Waiters {
                 ranges.containing(key, &mut |number| woken.push(number));
             }
         };
-        changes.rows.iter().for_each(|row| find(&state.rows, row));
+        let Some(rows) = changes.rows else {
+            state.wake_all();
+            return Ok(());
+        };
+        rows.iter().for_each(|row| find(&state.rows, row));
         let mut is_complete = true;
         match changes.events {
             _ if state.keys.is_empty() => {}

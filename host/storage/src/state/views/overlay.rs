@@ -323,13 +323,18 @@ impl Overlay {
         let found = self.tables.iter_mut().find(|(id, _)| *id == table);
         let (_, writes) = found.ok_or(StorageError::NoTable(table))?;
         let before = writes.insert(key.clone(), Written { value, entry: self.entry });
-        if before.is_none() && self.undo.len() - self.entry_start >= limits::BULK_ROWS {
+        if self.undo.len() - self.entry_start < limits::BULK_ROWS {
+            self.undo.push((table, key, before));
+        } else if let Some(Written { value, entry }) = before {
+            // Copies, because a row in the arena would keep its neighbours in memory after they are spilled.
+            let before = Written { value: value.as_deref().map(Bytes::copy_from_slice), entry };
+            self.undo.push((table, Bytes::copy_from_slice(&key), Some(before)));
+        } else {
             if self.large_entries.last().is_none_or(|(entry, _)| *entry != self.entry) {
                 self.large_entries.push((self.entry, self.entry_start));
             }
             return Ok(None);
         }
-        self.undo.push((table, key, before));
         Ok(self.undo.last().and_then(|(_, _, before)| before.as_ref()))
     }
 
