@@ -12,8 +12,8 @@ use rand::seq::IteratorRandom;
 use tests::client::Client;
 use tokio::time::sleep;
 
-use super::{Actor, RECOVERY_TIMEOUT, member_hosts};
-use crate::plan::{Fault, one_of};
+use super::{Actor, RECOVERY_TIMEOUT, archive, member_hosts};
+use crate::plan::{Fault, Work, one_of};
 use crate::world::{Death, world};
 
 const VALUES: usize = 40;
@@ -68,12 +68,16 @@ pub async fn interrupt(actor: &mut Actor) -> Result<()> {
     others.iter().for_each(|other| network.reset(host, *other));
     network.heal();
     let read = async |client: Client| client.get("transfer/0").await;
-    actor.retry_on(&[host], "read after an interrupted transfer", read).await?;
+    let latest = actor.retry_on(&[host], "read after an interrupted transfer", read).await?;
 
     // A new leader needs the follower to have a newer snapshot.
     let has_resumed = world().reached.borrow().contains(&RarePath::SnapshotResumed);
     ensure!(has_resumed || actor.leader().await != Some(leader), "the transfer has begun again");
     ensure!(!has_partial_file(host)?, "{} keeps a part of a snapshot", member.name());
+    if world().plan.has(Work::Archive) {
+        // The writes may have outrun the archive, which then uploads a new base.
+        archive::wait_for(actor, latest.header.unwrap_or_default().revision).await?;
+    }
     world().count("work: interrupted snapshot transfers", 1);
     Ok(())
 }
