@@ -1,5 +1,8 @@
 //! All voters that have stored a write but one return on old copies of their directories, and the cluster loses
 //! the write. Checks that the last of them saves it, raises only LOST_WRITES, and serves again.
+//!
+//! If the old copies elect their leader in the term of that write, the last voter can still win an election. The
+//! cluster then loses their later write instead, and they must save that one.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,6 +20,7 @@ use crate::work::Actor;
 use crate::world::world;
 
 const KEY: &str = "forgotten write";
+const LATER_KEY: &str = "write on old copies";
 /// Longer than a member takes to sync its state, which then shows that the write is committed.
 const SYNC_TIME: Duration = Duration::from_secs(10);
 
@@ -42,7 +46,7 @@ pub async fn run(actor: &mut Actor) -> Result<()> {
     copied.iter().try_for_each(|host| member(*host).replace_data_by(&copy(*host)))?;
     stopped.into_iter().for_each(|(host, flags)| member(host).deploy(flags));
     actor
-        .retry_on(copied, "write later", async |client: Client| client.put("later", "").await)
+        .retry_on(copied, "write later", async |client: Client| client.put(LATER_KEY, "").await)
         .await?;
     member(holder).deploy(holders_flags);
 
@@ -50,13 +54,21 @@ pub async fn run(actor: &mut Actor) -> Result<()> {
         let alarms = client.alarms().await?;
         if alarms.is_empty() { Err(Status::unavailable("no alarm yet")) } else { Ok(alarms) }
     };
-    let alarms = actor.retry_on(copied, "wait for the alarm", alarms).await?;
+    actor.retry_on(copied, "wait for the alarm", alarms).await?;
+    // Several members may have to save a write.
+    sleep(SYNC_TIME).await;
+    let alarms = actor.retry_on(copied, "list the alarms", alarms).await?;
     ensure!(alarms.iter().all(|it| it.alarm == AlarmKind::LostWrites.number()), "{alarms:?}");
-    let mut is_saved = false;
-    for file in fs::read_dir(member(holder).directory().join("member/replaced"))? {
-        is_saved |= fs::read(file?.path())?.windows(KEY.len()).any(|it| it == KEY.as_bytes());
+    let read = async |client: Client| client.get(KEY).await;
+    if actor.retry("read the first write", read).await?.kvs.is_empty() {
+        ensure!(has_saved(holder, KEY)?, "no backup has the write");
+    } else {
+        let saved = hosts().into_iter().map(|host| has_saved(host, LATER_KEY));
+        ensure!(
+            saved.collect::<Result<Vec<_>>>()?.contains(&true),
+            "no backup has the later write"
+        );
     }
-    ensure!(is_saved, "no backup has the write");
     for alarm in alarms {
         let action = pb::alarm_request::AlarmAction::Deactivate.into();
         let request = pb::AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm };
@@ -66,4 +78,18 @@ pub async fn run(actor: &mut Actor) -> Result<()> {
     }
     world().count("work: save a lost write", 1);
     repair::wait_for_reads(actor, &hosts()).await
+}
+
+/// Whether a member has saved a state that contains `key`.
+fn has_saved(host: usize, key: &str) -> Result<bool> {
+    let directory = world().members[host].directory().join("member/replaced");
+    if !directory.exists() {
+        return Ok(false);
+    }
+    for file in fs::read_dir(directory)? {
+        if fs::read(file?.path())?.windows(key.len()).any(|it| it == key.as_bytes()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
