@@ -39,7 +39,9 @@ impl Needs {
 
     /// Describes the needs. Fails if not even the store fits.
     pub fn check(&self, free_bytes: u64) -> Result<String> {
-        let totals = [0.0, self.replacement, self.backup].map(|more| (self.store + more) / GB);
+        // A restored state is not compressed, so it is about as large as its backup.
+        let restore = self.backup + self.store.max(self.backup);
+        let totals = [self.store, self.store + self.replacement, restore].map(|bytes| bytes / GB);
         let ([store, replacement, backup], free) = (totals, free_bytes as f64 / GB);
         let text = format!(
             "the store needs about {store:.1} GB of disk, {replacement:.1} GB during the replacement \
