@@ -291,8 +291,7 @@ impl Applier {
         let is_reconfigured =
             switch.is_some() || modules.as_ref().is_some_and(|new| self.differs(new, has_modules));
         self.activate(switch, modules)?;
-        let changes =
-            Changes { rows: rows.as_deref(), events: events.as_deref(), outcomes: &outcomes };
+        let changes = Changes { rows, events: events.as_deref(), outcomes: &outcomes };
         self.wake_waiters(is_reconfigured, &view, &changes);
         operation_metrics::applied(&commands, &outcomes, keys);
         self.change_log.applied(&commands, &outcomes);

@@ -60,7 +60,7 @@ impl State {
 /// What a committed batch has changed.
 pub(crate) struct Changes<'a> {
     /// Rows of the host table. `None` if any of them may have changed.
-    pub rows: Option<&'a [Bytes]>,
+    pub rows: Option<Vec<Bytes>>,
     /// `None` unless the batch's events were built for watchers.
     pub events: Option<&'a [Arc<WatchEvent>]>,
     pub outcomes: &'a [Outcome],
@@ -171,7 +171,7 @@ impl Waiters {
                 ranges.containing(key, &mut |number| woken.push(number));
             }
         };
-        let Some(rows) = changes.rows else {
+        let Some(rows) = &changes.rows else {
             state.wake_all();
             return Ok(());
         };
