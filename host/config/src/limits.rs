@@ -147,7 +147,7 @@ pub const MODULE_EVENT_BYTES: usize = 2 << 20;
 /// The keys of each page, if there are several and a module of interface version 1 reacts. The
 /// operator cannot raise its fuel.
 pub const MODULE_V1_PAGE_EVENTS: usize = 100;
-/// What one module writes for all pages of a request. The host keeps it in memory.
+/// What one module writes for all pages of a request. The host keeps its rows in a temporary file.
 pub const MODULE_REACTION_BYTES: usize = 512 << 20;
 /// The length of a key prefix that a module is granted.
 pub const MODULE_PREFIX_BYTES: usize = 1 << 10;
