@@ -28,6 +28,7 @@ use super::packets::Rules;
 use super::wire::{self, Shape, Wire};
 use super::{Cluster, Member, dialers, free_port};
 use crate::condition::{Condition, DOMAIN};
+use crate::wait::until;
 
 /// A directed link between two members, identified by their advertised peer URLs.
 type Link = (String, String);
@@ -134,10 +135,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Cuts one direction between two members once it has carried so many more bytes.
-    pub fn cut_after(&self, from: usize, to: usize, bytes: u64) -> Result<()> {
-        self.wire(from, to)?.cut_after(bytes);
-        Ok(())
+    /// Cuts one direction between two members once it has carried so many more bytes. The returned future waits
+    /// for the cut. A test must await it before it restores the link, or the cut could come afterwards.
+    pub fn cut_after(
+        &self,
+        from: usize,
+        to: usize,
+        bytes: u64,
+    ) -> Result<impl Future<Output = Result<()>> + use<>> {
+        let wire = self.wire(from, to)?;
+        wire.cut_after(bytes);
+        Ok(async move { until("the link is cut", async || Ok(wire.is_cut())).await })
     }
 
     /// Closes the connections between two members. They can open new ones.

@@ -59,8 +59,9 @@ impl Transfer {
         // An unlimited link would have megabytes in flight, which is much of so small a state.
         cluster.shape_link(leader, receiver, Shape::throttled(STATE_BYTES))?;
         let earlier_bytes = cluster.carried_bytes(leader, receiver)?;
-        cluster.cut_after(leader, receiver, STATE_BYTES / 2)?;
+        let cut = cluster.cut_after(leader, receiver, STATE_BYTES / 2)?;
         cluster.members[receiver].spawn()?;
+        cut.await?;
         let transfer = Self { cluster, leader, receiver, earlier_bytes };
         Wait::new("the receiver has stored what has arrived")
             .eventually(async || {
