@@ -41,6 +41,13 @@ pub const MODULE_FORMER_MOUNT_MS: u64 = 600_000;
 pub const MODULE_FORMER_MOUNTS: usize = 64;
 /// The stored reason why a step of an activation hook failed, in characters.
 pub const MODULE_STEP_REASON_CHARS: usize = 200;
+/// The reactions to a request of several pages may take the memory of the smallest member divided by this.
+pub const REACTION_MEMORY_DIVISOR: u64 = 4;
+/// The memory that a reaction is charged for each key, timer or lease that it writes, and for each of their bytes.
+/// The host, the state machine and the uncommitted rows each hold copies. `audit` with `publish` takes about 690 bytes
+/// and 3.5 copies.
+pub const REACTION_WRITE_BYTES: u64 = 750;
+pub const REACTION_COPIES: u64 = 5;
 /// The fuel for a query that a member makes on its own, such as that for a module's gauges.
 pub const MODULE_HOST_QUERY_FUEL: u64 = 200_000_000;
 /// The gauges of one module. Further ones are ignored.

@@ -119,7 +119,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let shared = Shared {
             status,
             handles: Arc::new(RaftHandles::new(options.client_runtimes, &channels)),
-            peers: Arc::new(peers),
+            peers: Arc::new(peers.with_memory(options.memory_bytes)),
             log,
             sync_scheduler,
             durable_applied_index,

@@ -101,6 +101,8 @@ pub struct RaftOptions {
     pub kept_bytes: u64,
     /// The size of the newest entries that are cached in memory.
     pub log_cache_bytes: usize,
+    /// The member's memory limit, or else the host's memory.
+    pub memory_bytes: Option<u64>,
     /// The directory with the member's files.
     pub directory: PathBuf,
     /// The directory for snapshots that are being sent or received.

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -74,6 +75,8 @@ pub struct Command {
     pub wall_time_ms: u64,
     /// Whether the leader refused writes for lack of disk space, for modules.
     pub disks_are_full: bool,
+    /// The memory of the smallest member that the leader has heard from, for modules.
+    pub least_memory_mib: Option<NonZeroU32>,
     pub request: Bytes,
     /// The only term in which the command takes effect, or 0 for any term.
     pub only_in_term: u64,
@@ -232,6 +235,7 @@ pub fn command_to_pb(command: &Command) -> pb::Command {
         time_ms: command.time_ms,
         wall_time_ms: command.wall_time_ms,
         disks_are_full: command.disks_are_full,
+        least_memory_mib: command.least_memory_mib.map_or(0, NonZeroU32::get),
         request: command.request.clone(),
         only_in_term: command.only_in_term,
         for_host: command.for_host,
@@ -249,6 +253,7 @@ pub fn command_from_pb(command: pb::Command) -> Command {
         time_ms: command.time_ms,
         wall_time_ms: command.wall_time_ms,
         disks_are_full: command.disks_are_full,
+        least_memory_mib: NonZeroU32::new(command.least_memory_mib),
         request: command.request,
         only_in_term: command.only_in_term,
         for_host: command.for_host,

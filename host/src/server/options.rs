@@ -88,6 +88,7 @@ pub(super) fn node_options(
         kept_entries: config.maintenance.kept_entries,
         kept_bytes: config.maintenance.kept_bytes,
         log_cache_bytes: config.caches.log_bytes(),
+        memory_bytes: config.caches.memory_bytes(),
         directory: data.files().to_owned(),
         snapshot_directory: data.snapshots(),
         client_runtimes: client_threads(config),

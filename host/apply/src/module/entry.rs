@@ -4,6 +4,7 @@
 //! A module that fails changes nothing except its failure count and its missed reactions.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -140,6 +141,8 @@ pub(super) struct EntryContext<'a, 'b> {
     pub start: Checkpoint,
     /// Whether the leader has found no disk space for new data.
     pub disks_are_full: bool,
+    /// The memory of the smallest member, if that limits the entry's reactions.
+    pub least_memory_mib: Option<NonZeroU32>,
     /// The wall-clock time that the leader put in the entry.
     wall_time_ms: u64,
     /// The wall-clock time, if a module asked for it.
@@ -168,9 +171,11 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         stamped: &Command,
     ) -> Result<Self, LocalFailure> {
         assert!(draft.steps.is_empty(), "the steps of the previous entry are in its outcome");
+        let rules = draft.context.module_rules();
         Ok(EntryContext {
             start: draft.checkpoint()?,
-            disks_are_full: stamped.disks_are_full && draft.context.module_rules().obeys_full_disks,
+            disks_are_full: stamped.disks_are_full && rules.obeys_full_disks,
+            least_memory_mib: stamped.least_memory_mib.filter(|_| rules.limits_reaction_memory),
             draft,
             modules,
             index: command.index,

@@ -19,6 +19,8 @@ pub(super) const NO_END: &[u8] = &[0];
 
 /// A module's writes, as in [`Written::keys`].
 pub type KeyWrites = BTreeMap<Bytes, Option<(Bytes, i64)>>;
+/// The writes of several modules.
+pub(super) type AddedKeys<'a> = BTreeMap<&'a Bytes, &'a Option<(Bytes, i64)>>;
 
 pub(super) fn key_value(kv: proto::mvccpb::KeyValue) -> KeyValue {
     KeyValue {
@@ -108,11 +110,15 @@ pub(super) fn pages(request: &Bytes) -> Option<Vec<Bytes>> {
     Some(pages.into_iter().map(page).collect())
 }
 
-/// Appends operations to a request. They are applied in the same revision.
-pub fn with_also(request: &Bytes, written: &Written) -> Bytes {
-    let also = kv::Also { operations: operations_for(&written.keys) };
-    // Concatenating protobuf messages merges their fields.
-    [request, &*also.encode_to_vec()].concat().into()
+/// Appends operations, which are applied in the same revision, and then encoded fields to a request.
+pub(super) fn with_also(request: &Bytes, added: &AddedKeys<'_>, fields: &[u8]) -> Bytes {
+    let mut command = request.to_vec();
+    // Concatenating protobuf messages merges their fields, so only one operation is in memory twice.
+    for (key, write) in added {
+        command.extend(kv::Also { operations: vec![operation(key, write)] }.encode_to_vec());
+    }
+    command.extend(fields);
+    command.into()
 }
 
 /// Shortens a lease expiry that produced too many events. The first attempt drops the last lease,
@@ -148,17 +154,18 @@ fn expiry(leases: Vec<kv::lease_expiry::Lease>) -> Bytes {
 }
 
 pub(super) fn operations_for(keys: &KeyWrites) -> Vec<pb::RequestOp> {
-    let operation = |(key, value): (&Bytes, &Option<(Bytes, i64)>)| {
-        let key = key.clone();
-        let request = match value.clone() {
-            Some((value, lease)) => {
-                Op::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })
-            }
-            None => Op::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
-        };
-        pb::RequestOp { request: Some(request) }
+    keys.iter().map(|(key, write)| operation(key, write)).collect()
+}
+
+fn operation(key: &Bytes, write: &Option<(Bytes, i64)>) -> pb::RequestOp {
+    let key = key.clone();
+    let request = match write.clone() {
+        Some((value, lease)) => {
+            Op::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })
+        }
+        None => Op::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
     };
-    keys.iter().map(operation).collect()
+    pb::RequestOp { request: Some(request) }
 }
 
 /// The effects that a request may have on keys.

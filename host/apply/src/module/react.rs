@@ -4,6 +4,9 @@
 //! and reads see the earlier pages' changes and the module's reactions to them. All keys are
 //! nevertheless written in one revision. A module that fails on a page gets no further ones.
 //!
+//! The private rows of several pages go to a file. Keys, timers and leases stay in memory until the entry ends,
+//! so they are limited by the memory that the entry names. A reaction past that limit is not the module's failure.
+//!
 //! If a request is applied without all of a module's reaction, the entry records that (`missed`).
 
 use std::collections::BTreeSet;
@@ -17,11 +20,12 @@ use super::active::ActiveModule;
 use super::changes::{Changed, Changes, Page};
 use super::draft::Checkpoint;
 use super::entry::{EntryContext, Stop};
-use super::kv_access::{self, KeyWrites};
+use super::kv_access::{self, AddedKeys, KeyWrites};
 use super::leases::{self, Writer};
 use super::reader::{BeforePage, ReadMode};
 use super::touched::Touched;
-use crate::limits::{ENTRY_WRITE_BYTES, MODULE_REACTION_BYTES};
+use crate::command::{RESOURCE_EXHAUSTED, reject};
+use crate::limits::{self, ENTRY_WRITE_BYTES, MODULE_REACTION_BYTES};
 
 /// The keys and values that all modules write for one request. The machine applies them in one entry,
 /// together with the request.
@@ -35,6 +39,8 @@ pub(super) struct Reactions<'a> {
     are_stored: bool,
     /// The revision of the changes.
     revision: u64,
+    /// An estimate of the memory that applying them takes.
+    memory_bytes: u64,
 }
 
 /// What one module has written for the pages so far.
@@ -162,7 +168,8 @@ impl<'a> Reactions<'a> {
             let check = |written: &Written| self.check(own, page, written, may_repeat);
             let result = entry.run_checked(module, Hook::React(&visible), revision, mode, check);
             // `react` cannot reject, but the machine can reject one of its reads.
-            match result.and_then(|it| Ok(it.reply.map(|_| it.written)?)) {
+            let written = result.and_then(|it| Ok(it.reply.map(|_| it.written)?));
+            match written.and_then(|it| self.claim_memory(entry, module, &it).map(|()| it)) {
                 Ok(mut written) => {
                     // The check has shown that these only repeat the request's writes.
                     written.keys.retain(|key, _| !page.events.contains_key(key));
@@ -179,6 +186,32 @@ impl<'a> Reactions<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Rejects the writes for one of several pages if the smallest member could not hold them.
+    fn claim_memory(
+        &mut self,
+        entry: &EntryContext<'_, '_>,
+        module: &ActiveModule,
+        written: &Written,
+    ) -> Result<(), Stop> {
+        let Some(least_mib) = entry.least_memory_mib.filter(|_| self.are_stored) else {
+            return Ok(());
+        };
+        let writes = written.keys.len() + written.timers.len() + written.granted.len();
+        let needed_bytes = self.memory_bytes
+            + writes as u64 * limits::REACTION_WRITE_BYTES
+            + (written.key_bytes() + written.timer_bytes()) as u64 * limits::REACTION_COPIES;
+        if needed_bytes <= (u64::from(least_mib.get()) << 20) / limits::REACTION_MEMORY_DIVISOR {
+            self.memory_bytes = needed_bytes;
+            return Ok(());
+        }
+        let message = format!(
+            "the module {:?} writes too much in reaction to this request for a member with \
+             {least_mib} MiB of memory: change fewer keys at once, or add memory",
+            module.name()
+        );
+        Err(reject(RESOURCE_EXHAUSTED, message).into())
     }
 
     /// The position of a module's reaction, which is added if it has none.
@@ -376,7 +409,7 @@ fn apply_with<'a>(
     reactions: &[&Reaction<'a>],
     revision: u64,
 ) -> Result<Bytes, Stop> {
-    let mut added = Written::default();
+    let mut added = AddedKeys::new();
     let mut attached = Vec::new();
     for reaction in reactions {
         let rejected = reaction.grant_leases(entry)?;
@@ -388,10 +421,9 @@ fn apply_with<'a>(
             .keys
             .iter()
             .filter(|(_, value)| value.as_ref().is_none_or(|(_, lease)| !rejected.contains(lease)));
-        added.keys.extend(kept.map(|(key, value)| (key.clone(), value.clone())));
+        added.extend(kept);
     }
-    let body = entry
-        .run_machine(kv_access::with_fields(kv_access::with_also(request, &added), &attached))?;
+    let body = entry.run_machine(kv_access::with_also(request, &added, &attached))?;
     if entry.ends_leases {
         log_dropped_puts(entry, &added)?;
     }
@@ -402,11 +434,11 @@ fn apply_with<'a>(
 }
 
 /// Logs the puts that the machine skipped, because their lease ended in this very entry.
-fn log_dropped_puts(entry: &EntryContext<'_, '_>, added: &Written) -> Result<(), Stop> {
+fn log_dropped_puts(entry: &EntryContext<'_, '_>, added: &AddedKeys<'_>) -> Result<(), Stop> {
     let outcome = entry.draft.steps.last().ok_or(LocalFailure::Broken)?;
     let written = Touched::of(entry.draft.tables()?, outcome)?;
     let is_written = |key: &Bytes| written.get(key).flatten().is_some();
-    let mut dropped = added.keys.iter().filter_map(|(key, put)| Some((key, put.as_ref()?.1)));
+    let mut dropped = added.iter().filter_map(|(key, put)| Some((key, put.as_ref()?.1)));
     if let Some((key, lease)) = dropped.find(|(key, lease)| *lease != 0 && !is_written(key)) {
         tracing::warn!(
             key = %key.escape_ascii(),

@@ -30,6 +30,7 @@ pub struct Log {
     pub time_ms: Option<u64>,
     pub wall_time_ms: u64,
     pub disks_are_full: bool,
+    pub least_memory_mib: Option<std::num::NonZeroU32>,
     /// The client that makes further requests and calls.
     pub identity: Option<kv::Identity>,
 }
@@ -142,6 +143,7 @@ impl Log {
             time_ms,
             wall_time_ms: self.wall_time_ms,
             disks_are_full: self.disks_are_full,
+            least_memory_mib: self.least_memory_mib,
             ..Command::default()
         }
     }

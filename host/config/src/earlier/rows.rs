@@ -50,6 +50,7 @@ pub const CURRENT: Rules = Rules {
         offsets_index: true,
         reports_enabling: true,
         admits_in_pages: true,
+        limits_reaction_memory: true,
     },
 };
 
@@ -60,6 +61,7 @@ pub const V12: Rules = Rules {
         offsets_index: false,
         reports_enabling: false,
         admits_in_pages: false,
+        limits_reaction_memory: false,
         ..CURRENT.modules
     },
     ..CURRENT

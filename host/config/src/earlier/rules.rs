@@ -87,6 +87,8 @@ pub struct ModuleRules {
     pub reports_enabling: bool,
     /// Whether `admit` sees a long transaction in pages. Otherwise too many operations are rejected.
     pub admits_in_pages: bool,
+    /// Whether the reactions to a request are limited by the memory that its entry names.
+    pub limits_reaction_memory: bool,
     /// Whether a module can name other procedures to run in a transaction.
     pub has_transaction_procedures: bool,
     /// Whether a role that may use a procedure may use it with any path.

@@ -1,7 +1,8 @@
 //! Divides `--cache-bytes` among the caches. A low memory limit (by default, the limit of the process's
 //! cgroup) lowers the default cache size, and the budgets for data in flight.
 //!
-//! These sizes affect only speed, never the result of an entry, so members may differ in them.
+//! These sizes affect only speed, never the result of an entry, so members may differ in them. The memory itself
+//! affects an entry only as the leader has logged it (`Command.least_memory_mib`).
 
 use std::ops::RangeInclusive;
 use std::path::Path;

@@ -144,6 +144,7 @@ impl TestCluster {
                 kept_entries: 100,
                 kept_bytes: u64::MAX,
                 log_cache_bytes: 1 << 20,
+                memory_bytes: None,
                 directory: snapshots.with_file_name(""),
                 snapshot_directory: snapshots.clone(),
                 client_runtimes: 1,

@@ -187,6 +187,7 @@ impl<R: Send + 'static> Proposer<R> {
         let time_ms = self.status.clock.now_ms();
         let wall_time_ms = wall_time_ms();
         let disks_are_full = self.status.room.is_full();
+        let least_memory_mib = self.peers.least_memory_mib();
         let mut rest = batch;
         while !rest.is_empty() {
             let remainder = rest.split_off(chunk_length(&rest));
@@ -194,6 +195,7 @@ impl<R: Send + 'static> Proposer<R> {
                 time_ms,
                 wall_time_ms,
                 disks_are_full,
+                least_memory_mib,
                 ..proposal.command.clone()
             };
             let commands: Vec<Command> = rest.iter().map(command).collect();

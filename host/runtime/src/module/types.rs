@@ -256,9 +256,12 @@ pub struct Written {
 impl Written {
     /// The size of the keys, rows and timers.
     pub fn bytes(&self) -> usize {
-        self.key_bytes()
-            + size_of_writes(&self.rows, Bytes::len)
-            + size_of_writes(&self.timers, |timer| timer.payload.len())
+        self.key_bytes() + size_of_writes(&self.rows, Bytes::len) + self.timer_bytes()
+    }
+
+    /// The size of the timers' names and payloads.
+    pub fn timer_bytes(&self) -> usize {
+        size_of_writes(&self.timers, |timer| timer.payload.len())
     }
 
     /// The size of the keys and their values.

@@ -19,6 +19,8 @@ pub enum Write {
     InterruptedDelete,
     Revoke,
     DeleteWithModules,
+    /// The module writes a key for each change. A delete may be refused, and a revocation may not.
+    DeleteWithPublishedKeys,
     /// Of the file that the reads have exported.
     Import,
     LargePuts,
@@ -26,12 +28,13 @@ pub enum Write {
 }
 
 impl Write {
-    pub const ALL: [Write; 8] = [
+    pub const ALL: [Write; 9] = [
         Write::Delete,
         Write::DeleteWithPreviousValues,
         Write::InterruptedDelete,
         Write::Revoke,
         Write::DeleteWithModules,
+        Write::DeleteWithPublishedKeys,
         Write::Import,
         Write::LargePuts,
         Write::NewMember,
@@ -48,11 +51,7 @@ impl Write {
             Write::DeleteWithPreviousValues => delete_with_previous_values(store).await,
             Write::InterruptedDelete => interrupt_delete(store).await,
             Write::Revoke if store.shape.leases == 0 => Ok(()),
-            Write::Revoke => {
-                drop(store.client().revoke(LEASE).await);
-                let keys = store.shape.keys;
-                store.wait_for_keys(keys - keys.div_ceil(store.shape.leases as usize)).await
-            }
+            Write::Revoke => revoke(store).await,
             Write::DeleteWithModules => {
                 store.ctl()?.succeeds("module install audit --grant /large/").await?;
                 store.check("installing a module")?;
@@ -63,6 +62,7 @@ impl Write {
                 }
                 store.wait_for_keys(0).await
             }
+            Write::DeleteWithPublishedKeys => delete_with_published_keys(store).await,
             Write::Import => {
                 delete(store).await?;
                 let revision =
@@ -76,6 +76,25 @@ impl Write {
             Write::NewMember => add_member(store).await,
         }
     }
+}
+
+async fn revoke(store: &Store) -> Result<()> {
+    drop(store.client().revoke(LEASE).await);
+    let keys = store.shape.keys;
+    store.wait_for_keys(keys - keys.div_ceil(store.shape.leases as usize)).await
+}
+
+async fn delete_with_published_keys(store: &Store) -> Result<()> {
+    std::fs::write(store.directory.join("audit.yaml"), "publish: /audit/\nvalues: true\n")?;
+    let install = "module install audit --grant /large/ --grant /audit/ --config audit.yaml";
+    store.ctl()?.succeeds(install).await?;
+    let deleted = store.ctl()?.run("del /large/ --prefix").await?;
+    store.check("a delete with published keys")?;
+    if !deleted.stderr.contains("change fewer keys at once") {
+        return store.wait_for_keys(0).await;
+    }
+    ensure!(store.count().await? == (store.shape.keys, store.filled_at), "{deleted:?}");
+    revoke(store).await
 }
 
 async fn delete(store: &Store) -> Result<()> {

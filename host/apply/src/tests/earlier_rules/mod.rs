@@ -11,8 +11,8 @@
 //! - in `modules.txt`: `has_failure_policies`, `reaction_pages`, `admits_revocations` and
 //!   `records_missed_reactions`.
 //!
-//! `state_format` changes no digest, and `admits_in_pages`, `offsets_index` and `reports_enabling` none of a log that
-//! 0.7.0 and its modules can write.
+//! `state_format` changes no digest, and `admits_in_pages`, `limits_reaction_memory`, `offsets_index` and
+//! `reports_enabling` none of a log that 0.7.0 and its modules can write.
 
 mod calls;
 mod guests;

@@ -2,8 +2,9 @@
 //! that the machine rejects.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
-use instar_config::Environment::{self, V6, V8};
+use instar_config::Environment::{self, V6, V8, V12, V13};
 use instar_runtime::Export;
 use proto::etcdserverpb::AlarmType;
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -214,4 +215,36 @@ fn keys_that_one_entry_could_not_hold_are_the_modules_failure() {
     let message = fixture.reject(|log| log.delete("/p/k/", "/p/k0"));
     assert!(message.contains("bytes of keys for one request"), "{message}");
     assert_eq!(fixture.slot().failures, 1);
+}
+
+#[test]
+fn reaction_is_limited_by_the_memory_that_its_entry_names() {
+    let value = "x".repeat(64 << 10);
+    let put = json!({"op": "put", "key": "/p/copy/{i}", "value": value});
+    // Each of the three pages writes 4 MiB, and 200 MiB of memory allow two such pages.
+    let script = json!({"react": [
+        {"op": "add", "key": "/p/pages"},
+        {"op": "repeat", "times": 63, "steps": [put]},
+    ]});
+    for (environment, mib, how, pages) in [
+        (V13, 200, "range", None),
+        (V13, 200, "expire", Some(2)),
+        (V13, 512, "range", Some(3)),
+        (V13, 0, "range", Some(3)),
+        (V12, 200, "range", Some(3)),
+    ] {
+        let (mut fixture, granted) = with_lease(environment, KEYS, "");
+        fixture.configure(script.clone());
+        fixture.log.least_memory_mib = NonZeroU32::new(mib);
+        if let Some(pages) = pages {
+            fixture.accept(|log| delete(log, how, granted));
+            assert_eq!((fixture.value("/p/pages"), fixture.keys().len()), (json!(pages), 64));
+            assert_eq!(fixture.slot().missed_reactions.is_some(), pages < 3);
+        } else {
+            let message = fixture.reject(|log| delete(log, how, granted));
+            assert!(message.contains("200 MiB of memory: change fewer keys"), "{message}");
+            assert_eq!(fixture.keys().len(), KEYS);
+        }
+        assert_eq!(fixture.slot().failures, 0);
+    }
 }
