@@ -68,13 +68,14 @@ impl Restore<'_> {
             skips_revisions: self.bump.is_none(),
             ancestor_term: backup.term()?,
         };
-        let position = RestorePoint { index, time_ms, history: Some(history) };
         let kept = found.clone().and_then(|found| found.select(self.extra_buckets));
         let mut tables = backup::tables();
         tables.extend(kept.iter().flat_map(Extra::added_tables));
         tables.sort_by_key(|table| table.id);
         let first_machine = kept.as_ref().and_then(|kept| kept.first_machine.clone());
         let backup = backup.with_extra(kept);
+        let format = backup.state_format()?;
+        let position = RestorePoint { index, time_ms, history: Some(history), format };
         let mut report = RestoreReport { revision: 0, orphans: Vec::new(), extra: found };
         instar_storage::restore(self.cluster, self.members, tables, position, &mut |builder| {
             if let Some(component) = &first_machine {

@@ -185,12 +185,12 @@ pub const CLIENT_SNAPSHOTS: usize = 4;
 
 /// The data that one step of the scrub verifies.
 pub const SCRUB_STEP_BYTES: u64 = 256 << 10;
-/// The pause between steps, which limits the scrub to 2 MiB per second.
-pub const SCRUB_STEP_PAUSE: Duration = Duration::from_millis(125);
-/// After a pass, the scrub pauses for this multiple of the pass's duration, and at least for the
-/// minimum below.
-pub const SCRUB_PAUSE_FACTOR: u32 = 10;
-pub const SCRUB_MIN_PAUSE: Duration = Duration::from_secs(10);
+/// The pause before each step of the first pass, which limits it to 2.5 MiB per second.
+pub const SCRUB_FIRST_PAUSE: Duration = Duration::from_millis(100);
+/// That of later passes.
+pub const SCRUB_LATER_PAUSE: Duration = Duration::from_secs(1);
+/// The least time between the starts of two passes.
+pub const SCRUB_MIN_PERIOD: Duration = Duration::from_secs(10);
 
 // Limits of watches.
 

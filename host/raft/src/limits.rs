@@ -183,5 +183,6 @@ pub const REPAIR_LOG_WAIT: Duration = Duration::from_secs(60);
 /// The leaders whose first entry the state records. A member that is away for more elections than this, and
 /// then needs a snapshot, cannot tell whether the cluster has lost its entries.
 pub const KNOWN_LEADERS: usize = 64;
-/// The least time between two writes of the commit file.
-pub const COMMIT_FILE_INTERVAL: Duration = Duration::from_millis(10);
+/// The least time between two writes of the commit file. A kill can leave only a commit unrecorded that has
+/// followed another one within this time.
+pub const COMMIT_FILE_INTERVAL: Duration = Duration::from_millis(100);

@@ -8,6 +8,7 @@ use std::slice;
 
 use bolt::{Database, Rows, Source};
 use guest_kv::tables::{DESCRIPTIONS, LEASE_GRANT, META, Table, TableKind};
+use instar_config::{Environment, StateFormat};
 use instar_storage::backup::extra_buckets::{
     self, BUCKET, FIRST_MACHINE, FORMAT, MANIFEST, Manifest, TableRecord,
 };
@@ -87,6 +88,19 @@ impl Extra {
             }
         }
         Some(self)
+    }
+
+    /// The format that the saved execution environment asks for.
+    pub(super) fn state_format<S: Source>(
+        &self,
+        database: &Database<S>,
+    ) -> Result<StateFormat, BackupError> {
+        let host = self.manifest.tables.iter().find(|table| table.id == HOST_TABLE);
+        let first_row = host.map(|it| OpenTable::new(database, it)?.next()).transpose()?.flatten();
+        // Slots that are malformed are reported with the rows, and an unknown environment when the server starts.
+        let slots = first_row.filter(|(key, _)| key == SLOTS_ROW);
+        let slots = slots.and_then(|(_, value)| Slots::decode(&*value).ok()).unwrap_or_default();
+        Ok(Environment::parse(&slots.environment).map(StateFormat::of).unwrap_or_default())
     }
 
     /// The tables that the restored state needs in addition to those of the built-in state machine.

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use bolt::{Audit, Database, Source};
 use guest_kv::tables::{DESCRIPTIONS, KEY, META, Table, TableDescription, TableKind};
+use instar_config::StateFormat;
 use instar_storage::backup::{AUTH_BUCKETS, bucket_of, extra_buckets, meta_key};
 
 use super::error::{BackupError, RowFault};
@@ -75,6 +76,11 @@ impl<S: Source> Backup<S> {
     /// Also restores the rows of these extra buckets.
     pub fn with_extra(self, extra: Option<Extra>) -> Self {
         Self { extra, ..self }
+    }
+
+    /// The format of a state that is restored from this backup. Without extra buckets, it is the oldest.
+    pub fn state_format(&self) -> Result<StateFormat, BackupError> {
+        self.extra.as_ref().map_or(Ok(StateFormat::default()), |it| it.state_format(&self.database))
     }
 
     /// Whether the file has extra buckets, valid or not.

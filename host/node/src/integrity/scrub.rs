@@ -1,10 +1,13 @@
-//! Paces the [`Scrub`]: small steps, and a pause after each pass that grows with the size of the
-//! state.
+//! Paces the [`Scrub`]: small steps, with a pause before each.
+//!
+//! The first pass after a start or a repair is quick, because damage is most likely then. Later passes take
+//! longer pauses, so that the load is small and even.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use instar_env::thread::spawn_blocking;
+use instar_env::tick;
 use instar_metrics::metrics;
 use instar_raft::{ExitStatus, ServiceStatus};
 use instar_storage::Scrub;
@@ -13,9 +16,9 @@ use crate::limits;
 
 /// Runs on the Raft runtime until it shuts down. The first pass starts with the member.
 pub async fn run(mut scrub: Scrub, service: Arc<ServiceStatus>, exit: Arc<ExitStatus>) {
-    let mut started = Instant::now();
+    let (mut started, mut pause) = (Instant::now(), limits::SCRUB_FIRST_PAUSE);
     loop {
-        tokio::time::sleep(limits::SCRUB_STEP_PAUSE).await;
+        tick::sleep(pause).await;
         let step = spawn_blocking(move || {
             let scrubbed = scrub.step(limits::SCRUB_STEP_BYTES);
             (scrub, scrubbed)
@@ -31,18 +34,17 @@ pub async fn run(mut scrub: Scrub, service: Arc<ServiceStatus>, exit: Arc<ExitSt
                 metrics().maintenance.damage.scrub_bytes.inc_by(scrubbed.bytes);
                 if scrubbed.ends_pass {
                     metrics().maintenance.damage.scrub_passes.inc();
-                    let rest = started.elapsed() * limits::SCRUB_PAUSE_FACTOR;
-                    tokio::time::sleep(rest.max(limits::SCRUB_MIN_PAUSE)).await;
-                    started = Instant::now();
+                    tokio::time::sleep_until((started + limits::SCRUB_MIN_PERIOD).into()).await;
+                    (started, pause) = (Instant::now(), limits::SCRUB_LATER_PAUSE);
                 }
             }
             Err(damage) if damage.is_damage() => {
                 service.wait_repaired().await;
-                started = Instant::now();
+                (started, pause) = (Instant::now(), limits::SCRUB_FIRST_PAUSE);
             }
             Err(error) => {
                 tracing::warn!(%error, "the scrub cannot read the state; retrying");
-                tokio::time::sleep(limits::SCRUB_MIN_PAUSE).await;
+                tokio::time::sleep(limits::SCRUB_MIN_PERIOD).await;
             }
         }
     }

@@ -2,24 +2,19 @@
 //!
 //! The rows are written in the snapshot format, and converted to a state file when the directory is
 //! first opened. A restore therefore waits only until the rows are validated and durable, not for a
-//! B-tree to be built.
+//! B-tree to be built. Values are compressed as in the state file, because both files must fit on the volume.
 //!
 //! The directory is renamed into place once the rows and the log are durable (`create_data_dir`).
 
 use std::path::{Path, PathBuf};
 
-use instar_config::Environment;
-use prost::Message;
-use proto::instar::log::Slots;
-
 use super::file::{RestoredFile, RowWriter};
 use crate::data_dir::{self, DataDirError, Identity, RESTORED};
-use crate::host_table::{HOST_TABLE, SLOTS_ROW};
 use crate::limits;
 use crate::state::rows::chunk::Chunk;
 use crate::state::snapshot::{self, Version};
 use crate::tables::{TableId, TableSpec};
-use crate::{AppliedState, Log, LogBatch, StateFormat, StorageError, files};
+use crate::{AppliedState, Log, LogBatch, StorageError, files};
 
 /// Writes the rows and the log of a new data directory.
 pub struct RestoreBuilder {
@@ -43,8 +38,9 @@ impl RestoreBuilder {
         tables: Vec<TableSpec>,
     ) -> Result<Self, StorageError> {
         let (log, _) = Log::open(directory, &files())?;
-        let head_bytes = snapshot::head(Version::Plain, &applied_state, &tables).len() as u64;
-        let writer = Some(RowWriter::start(&directory.join(RESTORED), head_bytes)?);
+        let version = Version::newest_for(&applied_state);
+        let head_bytes = snapshot::head(version, &applied_state, &tables).len() as u64;
+        let writer = Some(RowWriter::start(&directory.join(RESTORED), version, head_bytes)?);
         let chunk = Chunk::default();
         let directory = directory.to_owned();
         Ok(Self { directory, log, applied_state, tables, rows: 0, last_table: 0, chunk, writer })
@@ -58,12 +54,6 @@ impl RestoreBuilder {
     /// Appends a row. Rows must ascend by table and key.
     pub fn put(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         check_size(key, value)?;
-        if (table, key) == (HOST_TABLE, SLOTS_ROW) {
-            // An environment that is malformed or unknown is reported when the server starts.
-            let slots = Slots::decode(value).unwrap_or_default();
-            let environment = Environment::parse(&slots.environment);
-            self.applied_state.format = environment.map(StateFormat::of).unwrap_or_default();
-        }
         if table < std::mem::replace(&mut self.last_table, table) {
             return Err(StorageError::io(
                 RESTORED,
@@ -95,10 +85,10 @@ impl RestoreBuilder {
     pub fn finish(mut self, revision: u64, log: &LogBatch) -> Result<(), StorageError> {
         self.flush_chunk()?;
         let (file, rows) = (self.written()?, self.rows);
+        let applied_state = AppliedState { revision, digest: file.digest(), ..self.applied_state };
         file.finish(|sum| {
-            let applied_state =
-                AppliedState { revision, digest: sum.digest128(), ..self.applied_state };
-            let head = snapshot::head(Version::Plain, &applied_state, &self.tables);
+            let head =
+                snapshot::head(Version::newest_for(&applied_state), &applied_state, &self.tables);
             let end = snapshot::end(sum, &head, rows);
             (head, end)
         })?;

@@ -1,6 +1,6 @@
 //! Writes the restored rows to `state.restored`.
 //!
-//! Validating rows takes about as long as writing them, so a thread writes one chunk while the
+//! Validating rows takes about as long as writing them, so a thread compresses and writes one chunk while the
 //! caller fills the next. A second thread syncs continuously; otherwise the kernel would start
 //! writeback only at the end. No row waits for an fsync, because nothing has to be durable until
 //! the directory is renamed.
@@ -18,7 +18,10 @@ use crate::StorageError;
 use crate::data_dir::RESTORED;
 use crate::limits;
 use crate::private::FILE_MODE;
+use crate::state::rows::blocks::PACKED_FROM_BYTES;
 use crate::state::rows::chunk::Chunk;
+use crate::state::rows::value::Value;
+use crate::state::snapshot::Version;
 
 fn failed(error: io::Error) -> StorageError {
     StorageError::io(RESTORED, error)
@@ -34,15 +37,23 @@ pub struct RowWriter {
 
 impl RowWriter {
     /// Creates the file, and reserves `head_bytes` for the header.
-    pub fn start(path: &Path, head_bytes: u64) -> Result<Self, StorageError> {
+    pub fn start(path: &Path, version: Version, head_bytes: u64) -> Result<Self, StorageError> {
         let mut file = RestoredFile::create(path, head_bytes)?;
         let (filled, chunks) = sync_channel::<Chunk>(1);
         let (written, emptied) = sync_channel(2);
         // Double buffering: one chunk is filled while the other is written.
         let _ = written.send(Chunk::default());
         let write = move || {
+            let mut compressed = Chunk::default();
             for mut chunk in chunks {
-                file.append_rows(&chunk)?;
+                file.digest.update(chunk.bytes());
+                let has_large = chunk.rows().any(|(.., it)| it.bytes.len() >= PACKED_FROM_BYTES);
+                if version == Version::Stored && has_large {
+                    compress(&chunk, &mut compressed);
+                    file.append_rows(&compressed)?;
+                } else {
+                    file.append_rows(&chunk)?;
+                }
                 chunk.clear();
                 // The last chunk is not reused.
                 let _ = written.send(chunk);
@@ -68,12 +79,25 @@ impl RowWriter {
     }
 }
 
-/// The file, and the running hash of its rows.
+fn compress(plain: &Chunk, compressed: &mut Chunk) {
+    compressed.clear();
+    let mut buffer = Vec::new();
+    for (table, key, value) in plain.rows() {
+        let is_large = value.bytes.len() >= PACKED_FROM_BYTES;
+        let value = if is_large { Value::compress(value.bytes, &mut buffer) } else { value };
+        compressed.push_stored(table, key, value);
+    }
+}
+
+/// The file, and the running hashes of its rows.
 pub struct RestoredFile {
     file: File,
     /// Where the next bytes go.
     end: u64,
+    /// Of the rows as they are in the file.
     sum: Xxh3,
+    /// Of the plain rows, so that it does not depend on the compressor.
+    digest: Xxh3,
     write_back: WriteBack,
 }
 
@@ -83,7 +107,12 @@ impl RestoredFile {
             File::options().read(true).write(true).create_new(true).mode(FILE_MODE).open(path);
         let file = file.map_err(failed)?;
         let write_back = WriteBack::start(file.try_clone().map_err(failed)?)?;
-        Ok(Self { file, end: head_bytes, sum: Xxh3::new(), write_back })
+        Ok(Self { file, end: head_bytes, sum: Xxh3::new(), digest: Xxh3::new(), write_back })
+    }
+
+    /// The state digest of the rows.
+    pub fn digest(&self) -> u128 {
+        self.digest.digest128()
     }
 
     fn append_rows(&mut self, chunk: &Chunk) -> Result<(), StorageError> {

@@ -15,7 +15,9 @@ use instar_config::InitialCluster;
 use proto::instar::log::History;
 
 use self::builder::create_data_dir;
-use crate::{AppliedState, DataDir, DataDirError, Identity, RestoreBuilder, TableSpec};
+use crate::{
+    AppliedState, DataDir, DataDirError, Identity, RestoreBuilder, StateFormat, TableSpec,
+};
 
 /// A member whose data directory is to be created.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +34,8 @@ pub struct RestorePoint {
     pub time_ms: u64,
     /// The new history, whose ID the first leader chooses.
     pub history: Option<History>,
+    /// That of the execution environment in the rows.
+    pub format: StateFormat,
 }
 
 /// The source of the rows. It writes them to the builder, and returns the resulting revision.
@@ -58,8 +62,9 @@ pub fn restore(
         incarnation: rand::random(),
     };
     let (applied, membership) = (Some(initial.applied), initial.membership);
+    let RestorePoint { time_ms, format, .. } = point;
     let applied_state =
-        AppliedState { applied, membership, time_ms: point.time_ms, ..AppliedState::default() };
+        AppliedState { applied, membership, time_ms, format, ..AppliedState::default() };
     create_data_dir(first.data_dir, &identity(first), (applied_state, tables), |mut builder| {
         let revision = source(&mut builder).map_err(DataDirError::Source)?;
         Ok(builder.finish(revision, &initial.log)?)

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use super::specs;
 use crate::restore::builder::create_data_dir;
 use crate::{
-    AppliedState, DataDir, DataDirError, Identity, Log, LogBatch, State, TableKind, TableSpec,
-    Tables, files, snapshot,
+    AppliedState, DataDir, DataDirError, Identity, Log, LogBatch, State, StateFormat, TableKind,
+    TableSpec, Tables, files, snapshot,
 };
 
 const OURS: Identity = Identity { cluster_id: 0xc1, member_id: 0xa1, incarnation: [9; 16] };
@@ -180,6 +180,31 @@ fn one_flipped_bit_in_the_magic_number_of_the_log_is_corrected() {
     }
     flip(0, 0b11);
     assert_rejected(directory.path(), OURS, "wrong magic number");
+}
+
+#[test]
+fn restored_rows_are_compressed_and_keep_their_digest() {
+    let tables = [TableSpec { id: 1, name: "key".to_owned(), kind: TableKind::Durable }];
+    let value = b"compressible ".repeat(10_000);
+    let [plain, compressed] = [StateFormat::V2, StateFormat::V4].map(|format| {
+        let directory = tempfile::tempdir().unwrap();
+        let head = (AppliedState { format, ..AppliedState::default() }, tables.to_vec());
+        create_data_dir(directory.path(), &OURS, head, |mut builder| {
+            builder.put(1, b"large", &value)?;
+            builder.put(1, b"small", b"value")?;
+            Ok(builder.finish(7, &LogBatch::default())?)
+        })
+        .unwrap();
+        let bytes = directory.path().join("member/state.restored").metadata().unwrap().len();
+        let data = open(directory.path()).unwrap();
+        let view = State::open(data.files(), &files(), &tables).unwrap().view();
+        for (key, expected) in [(b"large", &value[..]), (b"small", b"value")] {
+            assert!(view.get(1, key, &mut |found| assert_eq!(found, expected)).unwrap());
+        }
+        (bytes, view.applied_state().digest)
+    });
+    assert!(compressed.0 < plain.0 / 10, "{compressed:?} and {plain:?}");
+    assert_eq!(compressed.1, plain.1);
 }
 
 /// The restored rows become the state at the first open, regardless of leftovers from a crash.

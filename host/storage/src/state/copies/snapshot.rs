@@ -39,7 +39,7 @@ pub(crate) enum Version {
 }
 
 impl Version {
-    fn newest_for(applied_state: &AppliedState) -> Self {
+    pub(crate) fn newest_for(applied_state: &AppliedState) -> Self {
         if applied_state.format >= StateFormat::V3 { Self::Stored } else { Self::Plain }
     }
 }

@@ -25,6 +25,8 @@ pub struct Needs {
     /// The most that a replacement adds. Only a single member has to stay until the new one serves.
     pub replacement: f64,
     pub backup: f64,
+    /// One restored member. Instar has its rows twice until its first start.
+    restored: f64,
 }
 
 impl Needs {
@@ -34,13 +36,13 @@ impl Needs {
             store: (database + payload_bytes.min(LOG_BYTES_MAX)) * members as f64,
             replacement: database * if members == 1 { JOIN_SPACE } else { JOIN_SPACE - 1.0 },
             backup: if is_instar { payload_bytes * INSTAR_BACKUP } else { database },
+            restored: if is_instar { 2.0 * database } else { database },
         }
     }
 
     /// Describes the needs. Fails if not even the store fits.
     pub fn check(&self, free_bytes: u64) -> Result<String> {
-        // A restored state is not compressed, so it is about as large as its backup.
-        let restore = self.backup + self.store.max(self.backup);
+        let restore = self.backup + self.store.max(self.restored);
         let totals = [self.store, self.store + self.replacement, restore].map(|bytes| bytes / GB);
         let ([store, replacement, backup], free) = (totals, free_bytes as f64 / GB);
         let text = format!(
