@@ -31,6 +31,8 @@ use crate::limits;
 
 /// How often a caller that waits for room checks whether the limit has changed.
 const LIMIT_INTERVAL: Duration = Duration::from_millis(100);
+/// While the queue exceeds its limit, a batch ends after this many writes.
+const FULL_QUEUE_BATCH_WRITES: usize = 256;
 
 /// A file with an operation queue. Clones refer to the same file.
 #[derive(Clone)]
@@ -345,6 +347,12 @@ impl Inner {
         queue_state.bytes += data.len();
         queue_state.open.0.insert(offset, data);
         self.is_holding.store(true, Ordering::Release);
+        // redb's commit writes all pages of its transaction again, and no caller can wait for room meanwhile.
+        if matches!(queue_state.mode, Mode::Behind(most) if queue_state.bytes > most)
+            && queue_state.open.0.len() >= FULL_QUEUE_BATCH_WRITES
+        {
+            self.submit(queue_state);
+        }
     }
 
     /// Hands the open batch to the background thread.

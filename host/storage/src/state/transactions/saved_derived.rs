@@ -161,9 +161,13 @@ impl Saver {
 
     /// Records a write to a derived table.
     pub(crate) fn record(&mut self, change: Change<'_>) {
-        if self.is_started && (self.complete.is_some() || self.copying.is_some()) {
-            self.changed_bytes += encode(change, &mut self.changes) as u64;
-        }
+        debug_assert!(self.is_recording(), "a change is recorded only for a copy");
+        self.changed_bytes += encode(change, &mut self.changes) as u64;
+    }
+
+    /// Whether there is a copy, or the beginning of one, that needs each change.
+    pub(crate) fn is_recording(&self) -> bool {
+        self.is_started && (self.complete.is_some() || self.copying.is_some())
     }
 
     /// Whether enough changes have accumulated for a record.

@@ -110,7 +110,9 @@ impl State {
             self.saver.start();
         }
         for (table, derived) in &mut self.derived {
-            writes.visit(*table, |key, value| self.saver.record((*table, key, value)))?;
+            if self.saver.is_recording() {
+                writes.visit(*table, |key, value| self.saver.record((*table, key, value)))?;
+            }
             let is_packed = || packed_table(&self.specs) == Some(*table);
             writes.apply_to(*table, derived, (revision_before, revision), is_packed)?;
         }

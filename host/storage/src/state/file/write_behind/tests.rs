@@ -169,3 +169,17 @@ fn queued_write_beyond_the_end_of_the_file_can_be_read() {
     file.read(50, &mut read).unwrap();
     assert_eq!(&read, b"new");
 }
+
+#[test]
+fn full_queue_is_written_although_nobody_waits_for_room() {
+    let (file, bytes, _releaser) = slow();
+    file.set_len(FULL_QUEUE_BATCH_WRITES as u64).unwrap();
+    file.wait_until_done().unwrap();
+    for offset in 0..FULL_QUEUE_BATCH_WRITES {
+        file.write(offset as u64, b"n").unwrap();
+    }
+    let queue = &file.0.queue_state;
+    assert!(queue.lock().open.0.is_empty());
+    drop(queue.wait_while(queue.lock(), |queue| !queue.is_empty()));
+    assert_eq!(*bytes.lock(), [b'n'; FULL_QUEUE_BATCH_WRITES]);
+}
