@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use bolt::Database;
-use crc::{CRC_32_ISCSI, Crc};
+use crc32c::{crc32c, crc32c_append};
 use instar_etcd::backup::Revision;
 use instar_storage::{OfflineState, Tables};
 use prost::Message;
@@ -90,20 +90,17 @@ fn hash(buckets: &impl Buckets, revision: i64) -> Result<FileHash, Box<dyn Error
         return Err("mvcc: required revision is a future revision".into());
     }
     let revision = if revision > 0 { revision } else { current };
-    let crc = Crc::<u32>::new(&CRC_32_ISCSI);
-    let mut digest = crc.digest();
-    digest.update(BUCKET.as_bytes());
+    let mut hash = crc32c(BUCKET.as_bytes());
     buckets.visit(BUCKET, &mut |key, value| {
         let at = Revision::decode(key).ok_or(INVALID_REVISION)?;
         let is_due = at.main <= compact_revision && !keep.is_empty() && !keep.contains(&at);
         let is_last_tombstone = at.main == compact_revision && at.is_tombstone;
         if at.main <= revision && !is_due && !is_last_tombstone {
-            digest.update(key);
-            digest.update(value);
+            hash = crc32c_append(crc32c_append(hash, key), value);
         }
         Ok(())
     })?;
-    Ok(FileHash { hash: digest.finalize(), revision, compact_revision })
+    Ok(FileHash { hash, revision, compact_revision })
 }
 
 /// Returns the latest finished or scheduled compaction revision, or -1.

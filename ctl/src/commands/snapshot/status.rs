@@ -5,7 +5,7 @@ use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 
 use bolt::Database;
-use crc::{CRC_32_ISCSI, Crc};
+use crc32c::crc32c_append;
 use instar_etcd::backup::{Backup, BackupError, ExtraSelection, Revision};
 use prost::Message;
 use proto::mvccpb::KeyValue;
@@ -59,8 +59,6 @@ fn check_restore(file: File) -> Result<u64, BackupError> {
 fn examine(file: File) -> Result<SnapshotStatus, Box<dyn std::error::Error>> {
     let database = Database::open(file)?;
     database.verify()?;
-    let crc = Crc::<u32>::new(&CRC_32_ISCSI);
-    let mut hash = crc.digest();
     let mut status = SnapshotStatus {
         hash: 0,
         revision: 0,
@@ -72,11 +70,10 @@ fn examine(file: File) -> Result<SnapshotStatus, Box<dyn std::error::Error>> {
     // one run of 300,000, and then count as one.
     let (mut keys, hasher) = (BTreeSet::new(), RandomState::new());
     for name in database.buckets() {
-        hash.update(name);
+        status.hash = crc32c_append(status.hash, name);
         let Some(mut rows) = database.rows(name)? else { continue };
         while let Some((key, value)) = rows.next()? {
-            hash.update(key);
-            hash.update(value);
+            status.hash = crc32c_append(crc32c_append(status.hash, key), value);
             match name {
                 b"meta" if key == b"storageVersion" => {
                     status.version = String::from_utf8_lossy(value).into_owned();
@@ -98,7 +95,6 @@ fn examine(file: File) -> Result<SnapshotStatus, Box<dyn std::error::Error>> {
             }
         }
     }
-    status.hash = hash.finalize();
     status.keys = keys.len() as u64;
     Ok(status)
 }
