@@ -42,7 +42,8 @@ pub const MODULE_FORMER_MOUNTS: usize = 64;
 /// The stored reason why a step of an activation hook failed, in characters.
 pub const MODULE_STEP_REASON_CHARS: usize = 200;
 /// The reactions to a request of several pages may take the memory of the smallest member divided by this.
-pub const REACTION_MEMORY_DIVISOR: u64 = 4;
+/// The request itself, and the rows of those reactions, take as much again.
+pub const REACTION_MEMORY_DIVISOR: u64 = 8;
 /// The memory that a reaction is charged for each key, timer or lease that it writes, and for each of their bytes.
 /// The host, the state machine and the uncommitted rows each hold copies. `audit` with `publish` takes about 690 bytes
 /// and 3.5 copies.

@@ -30,7 +30,7 @@
 //! - `instar/13`: the commands `RecordUpgrade`, `SignOut`, `ReleaseMount`, `SetLimits` and `SkipRevisions`, the kinds
 //!   34 and 36, the effect of the kind 35, former mounts without an end, the timer `instar.enabled`, pages for `admit`,
 //!   `Slots.upgrade`, `Settle.upgrade`, `Activate.is_upgrade`, `ActivateModule.replaces` and
-//!   `expected_settings_version`, and `Command.least_memory_mib`.
+//!   `expected_settings_version`, `Member.memory_mib` and `Command.least_memory_mib`.
 
 use std::fmt;
 

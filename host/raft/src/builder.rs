@@ -119,7 +119,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let shared = Shared {
             status,
             handles: Arc::new(RaftHandles::new(options.client_runtimes, &channels)),
-            peers: Arc::new(peers.with_memory(options.memory_bytes)),
+            peers: Arc::new(peers),
             log,
             sync_scheduler,
             durable_applied_index,
@@ -271,6 +271,9 @@ fn local_member(options: &RaftOptions) -> MemberAttributes {
         data_incarnation: Bytes::copy_from_slice(&options.own.data_incarnation),
         environments: Environment::supported_names(),
         placement: options.placement.clone(),
+        memory_mib: options
+            .memory_bytes
+            .and_then(|bytes| u32::try_from(bytes >> 20).ok()?.try_into().ok()),
         ..MemberAttributes::default()
     }
 }

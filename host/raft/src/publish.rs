@@ -89,5 +89,6 @@ fn has_identity(known: &MemberAttributes, own: &MemberAttributes) -> bool {
 }
 
 fn has_rest(known: &MemberAttributes, own: &MemberAttributes) -> bool {
-    (&known.environments, &known.placement) == (&own.environments, &own.placement)
+    (&known.environments, &known.placement, known.memory_mib)
+        == (&own.environments, &own.placement, own.memory_mib)
 }

@@ -75,7 +75,7 @@ pub struct Command {
     pub wall_time_ms: u64,
     /// Whether the leader refused writes for lack of disk space, for modules.
     pub disks_are_full: bool,
-    /// The memory of the smallest member that the leader has heard from, for modules.
+    /// The memory of the smallest member in the leader's membership, for modules.
     pub least_memory_mib: Option<NonZeroU32>,
     pub request: Bytes,
     /// The only term in which the command takes effect, or 0 for any term.
@@ -127,6 +127,8 @@ pub struct MemberAttributes {
     /// Whether it is a learner that serves the whole API.
     pub is_replica: bool,
     pub placement: Placement,
+    /// Its memory limit, or else its host's memory. `None` until it has published that.
+    pub memory_mib: Option<NonZeroU32>,
 }
 
 impl Member {
@@ -150,6 +152,11 @@ impl Member {
 /// A member's leader priority. 0 if it is not a member.
 pub fn priority(membership: &StoredMembership, id: u64) -> u32 {
     membership.get_node(&id).map_or(0, |member| member.attributes().placement.leader_priority)
+}
+
+/// The memory of the smallest member. One that is down counts too, because it will apply the same entries.
+pub fn least_memory_mib(membership: &StoredMembership) -> Option<NonZeroU32> {
+    membership.nodes().filter_map(|(_, member)| member.attributes().memory_mib).min()
 }
 
 /// A malformed peer message or log record.
@@ -273,6 +280,7 @@ pub fn member_to_pb(id: u64, member: &Member) -> pb::Member {
         is_replica: it.is_replica,
         zone: it.placement.zone,
         leader_priority: it.placement.leader_priority,
+        memory_mib: it.memory_mib.map_or(0, NonZeroU32::get),
     }
 }
 
@@ -286,6 +294,7 @@ pub fn member_from_pb(member: pb::Member) -> (u64, Member) {
         environments: member.environments,
         is_replica: member.is_replica,
         placement: Placement { zone: member.zone, leader_priority: member.leader_priority },
+        memory_mib: NonZeroU32::new(member.memory_mib),
     };
     (member.id, Member::new(attributes))
 }

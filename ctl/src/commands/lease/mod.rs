@@ -7,6 +7,7 @@ use std::time::Instant;
 use proto::etcdserverpb as pb;
 
 use self::renewal::{between_renewals, duration, renew, renew_before};
+use super::support::long_operation::{self, Needs};
 use super::{connect, connect_without_deadline, rpc};
 use crate::command_line::Invocation;
 use crate::failure::{self, Failure};
@@ -29,7 +30,8 @@ pub async fn grant(mut invocation: Invocation) -> Result<(), Failure> {
 pub async fn revoke(mut invocation: Invocation) -> Result<(), Failure> {
     let id = id(&invocation, "lease revoke command needs 1 argument")?;
     let (client, output) = connect(&mut invocation).await?;
-    let response = rpc!(client, Never, lease.lease_revoke(pb::LeaseRevokeRequest { id }));
+    let request = async { rpc!(client, Never, lease.lease_revoke(pb::LeaseRevokeRequest { id })) };
+    let response = long_operation::wait(&invocation, &client, Needs::Leader, request).await;
     let response =
         response.map_err(|failure| failure.map(|why| format!("failed to revoke lease ({why})")))?;
     output.print(&Reply::done(format!("lease {id:016x} revoked"), response.header))

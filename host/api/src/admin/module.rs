@@ -456,7 +456,9 @@ fn status(slot: log_pb::ModuleSlot, hook: HookState) -> pb::ModuleStatus {
         }),
         missed_reactions: slot.missed_reactions.map(|missed| {
             let reason = match missed.reason.as_str() {
-                "" => "its writes were rejected, or the changes could not be read",
+                "" => {
+                    "its writes were rejected or were too large, or the changes could not be read"
+                }
                 code => Fault::explain(code),
             };
             pb::MissedReactions { reason: reason.to_owned(), ..missed }

@@ -207,10 +207,12 @@ impl<'a> Reactions<'a> {
             return Ok(());
         }
         let message = format!(
-            "the module {:?} writes too much in reaction to this request for a member with \
-             {least_mib} MiB of memory: change fewer keys at once, or add memory",
+            "the module {:?} writes too much in reaction to this request for the smallest member, \
+             which has {least_mib} MiB of memory: change fewer keys at once, as `instarctl del \
+             --prefix --paged` does, or add memory",
             module.name()
         );
+        module.code.log_error(entry.index, &message);
         Err(reject(RESOURCE_EXHAUSTED, message).into())
     }
 

@@ -132,7 +132,6 @@ impl AppendService {
                 log_busy: sync_scheduler.queued() > 0,
                 needs_tunnel: result.is_ok() && peers.follow(from),
                 room_bytes: Some(disk_space::room_bytes(&log, peers.status())),
-                memory_mib: peers.own_memory_mib().map_or(0, |it| it.get()),
                 serving: serving.state.into(),
                 append_bytes: inflow.append_bytes,
                 acknowledged_index: inflow.acknowledged_index,

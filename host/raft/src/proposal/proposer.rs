@@ -27,7 +27,7 @@ use crate::limits;
 use crate::state_machine::Raft;
 use crate::status::MemberStatus;
 use crate::transport::client::Peers;
-use crate::types::{Command, Proposal, TypeConfig};
+use crate::types::{self, Command, Proposal, TypeConfig};
 
 /// How often a stopping member checks whether it still holds proposals.
 const DRAIN_POLL: Duration = Duration::from_millis(2);
@@ -187,7 +187,7 @@ impl<R: Send + 'static> Proposer<R> {
         let time_ms = self.status.clock.now_ms();
         let wall_time_ms = wall_time_ms();
         let disks_are_full = self.status.room.is_full();
-        let least_memory_mib = self.peers.least_memory_mib();
+        let least_memory_mib = types::least_memory_mib(&self.status.members.latest());
         let mut rest = batch;
         while !rest.is_empty() {
             let remainder = rest.split_off(chunk_length(&rest));

@@ -13,7 +13,6 @@ mod large_probe;
 pub(crate) mod tunnel;
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -62,7 +61,6 @@ pub struct Peers {
     timestamps: PeerTimestamps,
     status: Arc<MemberStatus>,
     election_timeout: Duration,
-    memory_mib: Option<NonZeroU32>,
     snapshot_sender: SnapshotSender,
     partials: Arc<Partials>,
     connector: Arc<PeerConnector>,
@@ -91,7 +89,6 @@ impl Peers {
             lazy_permits: Arc::new(LazyPermits::new(status.members.clone())),
             status,
             election_timeout,
-            memory_mib: None,
             snapshot_sender: SnapshotSender::new(snapshot_directory.clone()),
             partials: Arc::new(Partials::new(snapshot_directory)),
             connector,
@@ -173,21 +170,6 @@ impl Peers {
             id,
         });
         (rooms.collect(), membership.voter_ids().count() / 2 + 1)
-    }
-
-    /// Sets the memory that this member has. Without it, the member reports none.
-    pub fn with_memory(self, bytes: Option<u64>) -> Self {
-        let mib = bytes.map_or(0, |it| u32::try_from(it >> 20).unwrap_or(u32::MAX));
-        Self { memory_mib: NonZeroU32::new(mib), ..self }
-    }
-
-    pub fn own_memory_mib(&self) -> Option<NonZeroU32> {
-        self.memory_mib
-    }
-
-    /// The least memory among this member and the peers that have reported theirs.
-    pub fn least_memory_mib(&self) -> Option<NonZeroU32> {
-        self.states.lock().values().filter_map(|it| it.memory_mib()).chain(self.memory_mib).min()
     }
 
     /// The directory for snapshots that are being sent or received.

@@ -8,8 +8,7 @@
 //! waits for the line about the first contact with a peer, and deletes the data directory if it sees the line
 //! about a cluster ID mismatch.
 
-use std::num::NonZeroU32;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use instar_config::release::{self, TooOld};
@@ -46,8 +45,6 @@ pub struct PeerState {
     is_log_busy: watch::Sender<bool>,
     /// From the last heartbeat response.
     serving: watch::Sender<ServingState>,
-    /// From the last heartbeat response. 0 if it is unknown.
-    memory_mib: AtomicU32,
     delivery: Mutex<Delivery>,
     /// Whether the leader had purged the peer's next entry at the last heartbeat.
     needs_snapshot: AtomicBool,
@@ -68,7 +65,6 @@ impl PeerState {
             failures: Mutex::default(),
             is_log_busy: watch::Sender::new(false),
             serving: watch::Sender::default(),
-            memory_mib: AtomicU32::new(0),
             delivery: Mutex::default(),
             needs_snapshot: AtomicBool::new(false),
             snapshot: Mutex::default(),
@@ -154,14 +150,6 @@ impl PeerState {
 
     pub fn note_serving(&self, state: ServingState) {
         self.serving.send_if_modified(|current| std::mem::replace(current, state) != state);
-    }
-
-    pub fn note_memory(&self, mib: u32) {
-        self.memory_mib.store(mib, Ordering::Relaxed);
-    }
-
-    pub fn memory_mib(&self) -> Option<NonZeroU32> {
-        NonZeroU32::new(self.memory_mib.load(Ordering::Relaxed))
     }
 
     /// What the peer has last reported. The leader knows first if its entries do not arrive.

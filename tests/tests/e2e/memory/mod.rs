@@ -10,6 +10,8 @@ mod writes;
 
 use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
+use tests::cluster::ClusterSpec;
+use tests::ctl::Ctl;
 use tests::needs_instar;
 
 use self::store::{LEASE, Shape, Store};
@@ -141,5 +143,25 @@ async fn run_everything(ctx: &TestContext, shape: Shape) -> Result<Verdict> {
         store.check(&format!("{write:?}"))?;
         result.with_context(|| format!("{write:?}"))?;
     }
+    Ok(Verdict::Passed)
+}
+
+/// The members that lead have no limit, and have not heard from the small one since they started.
+pub async fn reaction_must_fit_a_small_member_that_is_down(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx, "etcd has no modules");
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).prepare()?;
+    cluster.members[2].set_flag("memory-limit-bytes", &(64 << 20).to_string());
+    cluster.start_all().await?;
+    let ctl = Ctl::instarctl()?.of(&cluster.members[0]).with_long_timeouts();
+    let ctl = ctl.in_directory(&ctx.directory);
+    let shape = Shape { keys: 8_000, key_bytes: 300, value_bytes: 1, leases: 0 };
+    shape.put_all(&cluster.client(0)).await?;
+    ctl.succeeds(writes::publishing_audit(&ctx.directory)?).await?;
+    cluster.members.iter_mut().for_each(|member| member.kill());
+    cluster.members[1].spawn()?;
+    cluster.members[0].start().await?;
+    ctl.fails("del /large/ --prefix", "which has 64 MiB of memory").await?;
+    ensure!(ctl.succeeds("module logs audit").await?.contains("64 MiB of memory"));
+    ensure!(ctl.succeeds("del /large/ --prefix --paged").await?.trim() == "8000");
     Ok(Verdict::Passed)
 }

@@ -36,6 +36,26 @@ impl Shape {
         let hash = (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         format!("{:x<width$}", format!("{PREFIX}{hash:016x}"), width = self.key_bytes)
     }
+
+    /// The leases must exist.
+    pub async fn put_all(&self, client: &Client) -> Result<()> {
+        let value = bytes::Bytes::from_iter((0..self.value_bytes).map(|_| rand::random::<u8>()));
+        let put = |number| {
+            let lease = if self.leases == 0 { 0 } else { LEASE + number as i64 % self.leases };
+            let put = pb::PutRequest {
+                key: self.key(number).into(),
+                value: value.clone(),
+                lease,
+                ..Default::default()
+            };
+            pb::RequestOp { request: Some(Request::RequestPut(put)) }
+        };
+        let step = (1_000_000 / (self.key_bytes + self.value_bytes)).clamp(1, 128);
+        let operations = |first| (first..self.keys.min(first + step)).map(put).collect();
+        let txns = stream::iter((0..self.keys).step_by(step))
+            .map(|first| client.txn_of(operations(first)));
+        txns.buffer_unordered(4).map_ok(drop).try_collect().await.map_err(Into::into)
+    }
 }
 
 pub struct Store {
@@ -69,23 +89,7 @@ impl Store {
 
     /// The leases must exist.
     pub async fn fill(&mut self) -> Result<()> {
-        let (client, shape) = (self.client(), self.shape);
-        let value = bytes::Bytes::from_iter((0..shape.value_bytes).map(|_| rand::random::<u8>()));
-        let put = |number| {
-            let lease = if shape.leases == 0 { 0 } else { LEASE + number as i64 % shape.leases };
-            let put = pb::PutRequest {
-                key: shape.key(number).into(),
-                value: value.clone(),
-                lease,
-                ..Default::default()
-            };
-            pb::RequestOp { request: Some(Request::RequestPut(put)) }
-        };
-        let step = (1_000_000 / (shape.key_bytes + shape.value_bytes)).clamp(1, 128);
-        let operations = |first| (first..shape.keys.min(first + step)).map(put).collect();
-        let txns = stream::iter((0..shape.keys).step_by(step))
-            .map(|first| client.txn_of(operations(first)));
-        txns.buffer_unordered(4).map_ok(drop).try_collect::<()>().await?;
+        self.shape.put_all(&self.client()).await?;
         self.filled_at = self.count().await?.1;
         self.check("filling the store")?;
         let is_at_rest = async || Ok(self.cluster.members[0].anonymous_bytes()? <= LIMIT_BYTES / 2);

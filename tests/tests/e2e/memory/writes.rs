@@ -1,5 +1,7 @@
 //! Requests and commands that delete or write the whole store.
 
+use std::path::Path;
+
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::{try_join, try_join_all};
 use futures_util::{StreamExt, stream};
@@ -84,10 +86,14 @@ async fn revoke(store: &Store) -> Result<()> {
     store.wait_for_keys(keys - keys.div_ceil(store.shape.leases as usize)).await
 }
 
+/// Returns the command that installs it, which must run in `directory`.
+pub fn publishing_audit(directory: &Path) -> Result<&'static str> {
+    std::fs::write(directory.join("audit.yaml"), "publish: /audit/\nvalues: true\n")?;
+    Ok("module install audit --grant /large/ --grant /audit/ --config audit.yaml")
+}
+
 async fn delete_with_published_keys(store: &Store) -> Result<()> {
-    std::fs::write(store.directory.join("audit.yaml"), "publish: /audit/\nvalues: true\n")?;
-    let install = "module install audit --grant /large/ --grant /audit/ --config audit.yaml";
-    store.ctl()?.succeeds(install).await?;
+    store.ctl()?.succeeds(publishing_audit(&store.directory)?).await?;
     let deleted = store.ctl()?.run("del /large/ --prefix").await?;
     store.check("a delete with published keys")?;
     if !deleted.stderr.contains("change fewer keys at once") {

@@ -221,17 +221,17 @@ fn keys_that_one_entry_could_not_hold_are_the_modules_failure() {
 fn reaction_is_limited_by_the_memory_that_its_entry_names() {
     let value = "x".repeat(64 << 10);
     let put = json!({"op": "put", "key": "/p/copy/{i}", "value": value});
-    // Each of the three pages writes 4 MiB, and 200 MiB of memory allow two such pages.
+    // Each of the three pages writes 4 MiB, and 400 MiB of memory allow two such pages.
     let script = json!({"react": [
         {"op": "add", "key": "/p/pages"},
         {"op": "repeat", "times": 63, "steps": [put]},
     ]});
     for (environment, mib, how, pages) in [
-        (V13, 200, "range", None),
-        (V13, 200, "expire", Some(2)),
-        (V13, 512, "range", Some(3)),
+        (V13, 400, "range", None),
+        (V13, 400, "expire", Some(2)),
+        (V13, 1_024, "range", Some(3)),
         (V13, 0, "range", Some(3)),
-        (V12, 200, "range", Some(3)),
+        (V12, 400, "range", Some(3)),
     ] {
         let (mut fixture, granted) = with_lease(environment, KEYS, "");
         fixture.configure(script.clone());
@@ -242,7 +242,7 @@ fn reaction_is_limited_by_the_memory_that_its_entry_names() {
             assert_eq!(fixture.slot().missed_reactions.is_some(), pages < 3);
         } else {
             let message = fixture.reject(|log| delete(log, how, granted));
-            assert!(message.contains("200 MiB of memory: change fewer keys"), "{message}");
+            assert!(message.contains("400 MiB of memory: change fewer keys"), "{message}");
             assert_eq!(fixture.keys().len(), KEYS);
         }
         assert_eq!(fixture.slot().failures, 0);

@@ -181,7 +181,6 @@ impl Connection {
         let acknowledged = request.prev_log_id.map_or(0, |it| it.index);
         self.state.note_log_busy(response.log_busy);
         self.state.note_serving(response.serving());
-        self.state.note_memory(response.memory_mib);
         self.peers.status().clock.observe_peer(response.time_ms, response.clock_since_term);
         self.note_room(response.room_bytes, acknowledged);
         self.check_delivery(&response, sent, acknowledged);
