@@ -197,7 +197,8 @@ fn restored_rows_are_compressed_and_keep_their_digest() {
         .unwrap();
         let bytes = directory.path().join("member/state.restored").metadata().unwrap().len();
         let data = open(directory.path()).unwrap();
-        let view = State::open(data.files(), &files(), &tables).unwrap().view();
+        let state = State::open(data.files(), &files(), &tables).unwrap();
+        let view = state.view();
         for (key, expected) in [(b"large", &value[..]), (b"small", b"value")] {
             assert!(view.get(1, key, &mut |found| assert_eq!(found, expected)).unwrap());
         }
