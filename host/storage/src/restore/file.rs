@@ -18,7 +18,7 @@ use crate::StorageError;
 use crate::data_dir::RESTORED;
 use crate::limits;
 use crate::private::FILE_MODE;
-use crate::state::rows::blocks::PACKED_FROM_BYTES;
+use crate::state::rows::blocks::is_large;
 use crate::state::rows::chunk::Chunk;
 use crate::state::rows::value::Value;
 use crate::state::snapshot::Version;
@@ -47,7 +47,7 @@ impl RowWriter {
             let mut compressed = Chunk::default();
             for mut chunk in chunks {
                 file.digest.update(chunk.bytes());
-                let has_large = chunk.rows().any(|(.., it)| it.bytes.len() >= PACKED_FROM_BYTES);
+                let has_large = chunk.rows().any(|(.., it)| is_large(it.bytes));
                 if version == Version::Stored && has_large {
                     compress(&chunk, &mut compressed);
                     file.append_rows(&compressed)?;
@@ -83,8 +83,8 @@ fn compress(plain: &Chunk, compressed: &mut Chunk) {
     compressed.clear();
     let mut buffer = Vec::new();
     for (table, key, value) in plain.rows() {
-        let is_large = value.bytes.len() >= PACKED_FROM_BYTES;
-        let value = if is_large { Value::compress(value.bytes, &mut buffer) } else { value };
+        let value =
+            if is_large(value.bytes) { Value::compress(value.bytes, &mut buffer) } else { value };
         compressed.push_stored(table, key, value);
     }
 }

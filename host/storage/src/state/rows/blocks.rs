@@ -52,7 +52,7 @@ const BLOCKS: TableDefinition<'static, Number, &[u8]> = TableDefinition::new(BLO
 const UNUSED: TableDefinition<'static, Number, u32> = TableDefinition::new("blocks-unused");
 
 /// A shorter value stays in its row, where it wastes at most an eighth of a page.
-pub(crate) const PACKED_FROM_BYTES: usize = 512;
+const PACKED_FROM_BYTES: usize = 512;
 /// What redb adds to a page with one block: a header, the key and the value's length.
 const PAGE_OVERHEAD_BYTES: usize = 16;
 /// The size of a block that several values share. Smaller blocks would need more reads per value, and larger
@@ -62,6 +62,11 @@ const SHARED_BYTES: usize = (8 << 10) - PAGE_OVERHEAD_BYTES;
 const LARGEST_PAGE_BYTES: usize = 64 << 10;
 
 pub(crate) type Marker = [u8; 8];
+
+/// Whether a value is stored in blocks, and so may be compressed.
+pub(crate) fn is_large(value: &[u8]) -> bool {
+    value.len() >= PACKED_FROM_BYTES
+}
 /// The size of a plain pointer. A pointer to a compressed value has 4 bytes more, and one with a CRC has 8
 /// more.
 const POINTER_BYTES: usize = 22;
@@ -236,9 +241,8 @@ impl<'t> BlockWriter<'t> {
 
     /// Stores a value in blocks and returns its pointer, or `None` if it belongs in its row.
     pub(crate) fn add(&mut self, value: Value<'_>) -> Result<Option<Vec<u8>>, StorageError> {
-        let is_short = value.bytes.len() < PACKED_FROM_BYTES;
         let is_ready = value.plain_length.is_some() || value.crc.is_some();
-        if is_ready || is_short || self.packing.saved_bytes.is_none() {
+        if is_ready || !is_large(value.bytes) || self.packing.saved_bytes.is_none() {
             return self.add_unchanged(value);
         }
         let mut buffer = std::mem::take(&mut self.compressed);
@@ -256,7 +260,7 @@ impl<'t> BlockWriter<'t> {
     ) -> Result<Option<Vec<u8>>, StorageError> {
         let marker = self.packing.marker;
         let Value { bytes, plain_length, crc } = value;
-        let fits_row = plain_length.is_none() && bytes.len() < PACKED_FROM_BYTES;
+        let fits_row = plain_length.is_none() && !is_large(bytes);
         if fits_row && Pointer::decode(bytes, &marker).is_none() {
             return Ok(None);
         }

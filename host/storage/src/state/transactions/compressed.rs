@@ -3,7 +3,7 @@
 //! `blocks` had compressed the values inside the transaction.
 
 use crate::state::pending::buffered_rows::Layer;
-use crate::state::rows::blocks::PACKED_FROM_BYTES;
+use crate::state::rows::blocks::is_large;
 use crate::state::rows::value::{Row, Value};
 use crate::{Checksum, StateFormat};
 
@@ -48,8 +48,4 @@ impl<'l> Compressed<'l> {
 
 pub(crate) fn large_values(layer: &Layer) -> impl Iterator<Item = &[u8]> {
     layer.rows().filter_map(|(_, value)| value).filter(|it| is_large(it))
-}
-
-fn is_large(value: &[u8]) -> bool {
-    value.len() >= PACKED_FROM_BYTES
 }
