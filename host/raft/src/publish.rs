@@ -23,7 +23,7 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// Retries until the membership has this member's attributes.
+    /// Retries until the membership has this member's attributes, and again if it loses the member's memory.
     ///
     /// Notifies `published` once the name, client URLs and data incarnation are stored.
     pub async fn run(self, published: Arc<Notify>) {
@@ -51,7 +51,12 @@ impl Publisher {
             if !known.is_some_and(|known| has_rest(known, &self.own)) {
                 self.send(leader_id).await;
             } else if applied.is_some_and(|applied| has_rest(applied, &self.own)) {
-                return;
+                // A member that has applied this membership with an older release lacks the field, and writes its
+                // next membership without the field if it leads.
+                let has_no_memory = |it: &Member| {
+                    it.attributes().memory_mib.is_none() && self.own.memory_mib.is_some()
+                };
+                status.members.wait_for(|it| it.get_node(&own_id).is_some_and(has_no_memory)).await;
             }
             tokio::time::sleep(REPUBLISH_INTERVAL).await;
         }

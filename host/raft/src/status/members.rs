@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
+use tokio::sync::Notify;
 
 use crate::membership::AppliedMembership;
 use crate::types::StoredMembership;
@@ -11,6 +12,7 @@ use crate::types::StoredMembership;
 #[derive(Debug, Default)]
 pub struct MembershipStatus {
     latest: ArcSwap<StoredMembership>,
+    latest_changed: Notify,
     applied: ArcSwap<AppliedMembership>,
     is_learner: AtomicBool,
     is_replica: AtomicBool,
@@ -20,6 +22,18 @@ impl MembershipStatus {
     /// The last membership in the log, committed or not. This is the one that Raft uses.
     pub fn latest(&self) -> Arc<StoredMembership> {
         self.latest.load_full()
+    }
+
+    /// Waits until that membership satisfies `condition`.
+    pub(crate) async fn wait_for(&self, condition: impl Fn(&StoredMembership) -> bool) {
+        loop {
+            // Created before the check, so that a change in between is not missed.
+            let changed = self.latest_changed.notified();
+            if condition(&self.latest()) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// The membership as of the applied index.
@@ -49,7 +63,10 @@ impl MembershipStatus {
     }
 
     pub(crate) fn set_latest(&self, membership: Arc<StoredMembership>) {
-        self.latest.store(membership);
+        let log_id = *membership.log_id();
+        if *self.latest.swap(membership).log_id() != log_id {
+            self.latest_changed.notify_waiters();
+        }
     }
 
     /// Must be called before `MemberStatus::set_applied` publishes the entry's index.
