@@ -98,7 +98,7 @@ pub const AUTH_ATTEMPTS: u32 = 1_000;
 pub const MESSAGE_RESERVE_DIVISOR: usize = 4;
 /// The bytes that may have arrived of messages which wait for that budget, as a multiple of the budget. Unlike
 /// a message that is being served, these bytes exist only once.
-pub const WAITING_MESSAGES_FACTOR: usize = 4;
+pub const WAITING_MESSAGES_FACTOR: usize = 8;
 /// A call's window stays so small that at least this many messages can wait. More than the initial window
 /// would only make a large request of a distant client faster.
 pub const MIN_WAITING_MESSAGES: usize = 256;
@@ -209,9 +209,9 @@ pub const LIVE_QUERY_FIRST_PAUSE: Duration = Duration::from_millis(1);
 
 /// What a query for past events may take. A larger revision is read in parts.
 pub const WATCH_PAGE_MEMORY_BYTES: usize = 4 << 20;
-/// The events of a watch response up to this size, with their previous values, are sent at once. Larger ones are
-/// collected within the member's memory for responses. It is below the least size of a fragment, which exceeds
-/// `--max-request-bytes` by 512 KiB.
+/// The events of a watch response up to this size, with their previous values, are sent at once, if they also
+/// fit the stream's share of the memory for slow watchers. Larger ones are collected within the member's memory for
+/// responses. It is below the least size of a fragment, which exceeds `--max-request-bytes` by 512 KiB.
 pub const WATCH_SMALL_RESPONSE_BYTES: usize = 384 << 10;
 /// What the gateway takes to convert a response: for each byte, a copy and its Base64 in a growing buffer, and for
 /// each key or event, a decoded message.

@@ -107,7 +107,7 @@ pub(crate) fn serve_with<C: Backend>(
     let settings = Arc::new(settings);
     let large_messages = Arc::new(MessageBudget::new(settings.large_messages_bytes));
     let wide_windows =
-        settings.large_messages_bytes / limits::WIDE_CONNECTION_WINDOW_BYTES as usize;
+        settings.large_messages_bytes.div_ceil(limits::WIDE_CONNECTION_WINDOW_BYTES as usize);
     let wide_connections = Arc::new(Semaphore::new(limits::WIDE_CONNECTIONS.min(wide_windows)));
     let threads = backends.len();
     let calls =

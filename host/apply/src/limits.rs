@@ -84,7 +84,8 @@ pub const DESCRIBED_INVALID_ROWS: usize = 20;
 
 // Limits of watches.
 
-/// Events queued for one worker thread. Events above this size are read from storage later.
+/// Events queued for one worker thread, unless the budget for messages is smaller. Events above this size are
+/// read from storage later.
 pub const WATCH_FEED_BYTES: usize = 64 << 20;
 /// The deletions of a batch that the feed carries, each counted with the overhead: about 20,000 short keys.
 /// Watchers read a batch with more from storage.

@@ -270,8 +270,8 @@ pub const MIN_MEMORY_LIMIT_BYTES: u64 = 64 << 20;
 /// responses of large reads that are being built or sent have the same again, and so do those of
 /// huge reads. Above a budget, further work waits.
 pub const IN_FLIGHT_BYTES: usize = 512 << 20;
-/// The budget for messages is at most the memory limit divided by this. A member holds about five copies of a write.
-pub const MESSAGE_MEMORY_DIVISOR: u64 = 32;
+/// The budget for messages is at most the memory limit divided by this. A member holds about eight copies of a write.
+pub const MESSAGE_MEMORY_DIVISOR: u64 = 64;
 /// That for responses is at most the memory limit divided by this.
 pub const IN_FLIGHT_MEMORY_DIVISOR: u64 = 4;
 /// The least budget for responses. One slow connection cannot use up its client's share of it.

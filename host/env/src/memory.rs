@@ -5,6 +5,7 @@
 //! third slower. Each thread therefore returns them every few seconds, or when it becomes idle.
 
 use std::cell::Cell;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::{simulator, tick};
@@ -31,6 +32,32 @@ pub fn release_freed_now() {
     }
     RELEASED_AT.set(Some(Instant::now()));
     mimalloc::collect(true);
+}
+
+/// Counts the large buffers that the users of one memory budget have freed. The allocator keeps freed pages for
+/// seconds and may place the next buffer beside them, so a budget bounds the memory only if they are returned.
+#[derive(Debug)]
+pub struct FreedBytes {
+    bytes: AtomicUsize,
+    max_bytes: usize,
+}
+
+impl FreedBytes {
+    pub fn new(max_bytes: usize) -> Self {
+        Self { bytes: AtomicUsize::new(0), max_bytes }
+    }
+
+    pub fn add(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Call it before a large buffer is allocated.
+    pub fn release_if_due(&self) {
+        let reset = |bytes| (bytes > self.max_bytes).then_some(0);
+        if self.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, reset).is_ok() {
+            release_freed_now();
+        }
+    }
 }
 
 /// For a runtime's thread.

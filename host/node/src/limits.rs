@@ -212,6 +212,8 @@ pub const WATCH_PAGE_BYTES: usize = 256 << 10;
 pub const WATCH_PAGE_ROWS: usize = 16 << 10;
 /// Such pages that are cached for the watchers of other worker threads.
 pub const WATCH_CACHED_PAGES: usize = 16;
+/// The size of the events in those pages.
+pub const WATCH_CACHED_PAGES_BYTES: usize = 6 << 20;
 /// Catch-up pauses for the time that it worked, once for each multiple of this rate of writes, up to the
 /// factor.
 pub const WATCH_PAUSE_WRITES_PER_S: f64 = 200.0;

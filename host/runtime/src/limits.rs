@@ -92,6 +92,8 @@ pub const QUERY_INSTANCE_BYTES: usize = 8 << 20;
 /// such responses. A larger one takes the memory in steps.
 pub const CLAIM_FREE_BYTES: usize = 512 << 10;
 pub const CLAIM_STEP_BYTES: usize = 1 << 20;
+/// The same size for a watcher's response. No limit per connection bounds those.
+pub const EVENTS_CLAIM_FREE_BYTES: usize = 64 << 10;
 /// From this size on, the buffer of a response gets the address space for the largest response.
 pub const RESERVED_BUFFER_BYTES: usize = 16 << 20;
 /// That size is at most the memory for responses divided by this. A growing buffer leaves about twice its size

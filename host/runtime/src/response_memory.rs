@@ -5,16 +5,19 @@
 //!
 //! Invariants:
 //! - The claims never hold more than the total. Large claims leave a third of it to the others.
+//! - A watcher's client may never read. The watchers' smaller claims therefore take at most a third of the total.
 //! - Nothing waits while it holds a part of what it needs: a response whose claim cannot grow is dropped, and is
 //!   built again once the claim has reserved more.
 //! - Only reads for clients have claims, so no replicated result depends on them.
 
 use std::sync::Arc;
 
+use instar_env::memory::FreedBytes;
 use parking_lot::Mutex;
 
 use crate::limits::{
-    CLAIM_FREE_BYTES, CLAIM_STEP_BYTES, RESERVED_BUFFER_BYTES, RESERVED_BUFFER_DIVISOR,
+    CLAIM_FREE_BYTES, CLAIM_STEP_BYTES, EVENTS_CLAIM_FREE_BYTES, RESERVED_BUFFER_BYTES,
+    RESERVED_BUFFER_DIVISOR,
 };
 
 #[derive(Debug)]
@@ -24,22 +27,16 @@ pub struct ResponseMemory {
     /// The total of all claims beyond which a large claim cannot grow. Smaller claims may exceed it by half.
     shared_bytes: usize,
     used: Mutex<Used>,
+    freed: FreedBytes,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone, Copy)]
 struct Used {
     bytes: usize,
+    /// The part of `bytes` in watchers' claims that are not large.
+    small_event_bytes: usize,
     /// How many times a claim has released memory after its response was built.
     responses: u64,
-    /// The bytes that claims have released since the allocator last returned memory to the system.
-    freed_bytes: usize,
-}
-
-impl Used {
-    fn free(&mut self, bytes: usize) {
-        self.bytes -= bytes;
-        self.freed_bytes += bytes;
-    }
 }
 
 impl ResponseMemory {
@@ -47,11 +44,18 @@ impl ResponseMemory {
     pub fn new(bytes: usize) -> Arc<Self> {
         // gRPC's clients read the length of a message as an `i32`, and a response also has a header.
         let largest_bytes = bytes.min(i32::MAX as usize - 1024);
-        Arc::new(Self { largest_bytes, shared_bytes: bytes, used: Mutex::default() })
+        let freed = FreedBytes::new(bytes / 8);
+        Arc::new(Self { largest_bytes, shared_bytes: bytes, used: Mutex::default(), freed })
     }
 
+    /// For the response to a request.
     pub fn claim(self: &Arc<Self>) -> Arc<Claim> {
-        Arc::new(Claim { memory: self.clone(), state: Mutex::default() })
+        Arc::new(Claim { memory: self.clone(), kind: Kind::Request, state: Mutex::default() })
+    }
+
+    /// For a watcher's response.
+    pub fn claim_for_events(self: &Arc<Self>) -> Arc<Claim> {
+        Arc::new(Claim { memory: self.clone(), kind: Kind::Events, state: Mutex::default() })
     }
 
     pub fn largest_bytes(&self) -> usize {
@@ -64,22 +68,52 @@ impl ResponseMemory {
     }
 
     /// Raises what a claim holds.
-    fn grant(&self, held: &mut usize, bytes: usize) -> bool {
-        let is_large = bytes > self.shared_bytes / 8;
-        let limit = self.shared_bytes + if is_large { 0 } else { self.shared_bytes / 2 };
+    fn grant(&self, kind: Kind, held: &mut usize, bytes: usize) -> bool {
+        let half = self.shared_bytes / 2;
+        let limit = self.shared_bytes + if self.is_large(bytes) { 0 } else { half };
         let mut used = self.used.lock();
-        let total = used.bytes - *held + bytes;
-        if total > limit {
+        let after = self.changed(*used, kind, *held, bytes);
+        if after.bytes > limit || after.small_event_bytes > used.small_event_bytes.max(half) {
             return false;
         }
-        (used.bytes, *held) = (total, bytes);
-        // The allocator keeps freed pages for seconds, and may place the next response beside them.
-        if used.freed_bytes > self.shared_bytes / 8 {
-            used.freed_bytes = 0;
-            drop(used);
-            instar_env::memory::release_freed_now();
-        }
+        (*used, *held) = (after, bytes);
+        drop(used);
+        self.freed.release_if_due();
         true
+    }
+
+    /// Lowers what a claim holds.
+    fn free(&self, kind: Kind, held: &mut usize, bytes: usize) {
+        let mut used = self.used.lock();
+        *used = self.changed(*used, kind, *held, bytes);
+        self.freed.add(std::mem::replace(held, bytes) - bytes);
+    }
+
+    /// The totals after one claim has changed its size.
+    fn changed(&self, used: Used, kind: Kind, from: usize, to: usize) -> Used {
+        let events = |bytes| if kind == Kind::Events && !self.is_large(bytes) { bytes } else { 0 };
+        let small_event_bytes = used.small_event_bytes - events(from) + events(to);
+        Used { bytes: used.bytes - from + to, small_event_bytes, ..used }
+    }
+
+    fn is_large(&self, bytes: usize) -> bool {
+        bytes > self.shared_bytes / 8
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Request,
+    Events,
+}
+
+impl Kind {
+    /// The size up to which a response takes none of the memory.
+    fn free_bytes(self) -> usize {
+        match self {
+            Kind::Request => CLAIM_FREE_BYTES,
+            Kind::Events => EVENTS_CLAIM_FREE_BYTES,
+        }
     }
 }
 
@@ -96,6 +130,7 @@ pub enum Shortage {
 #[derive(Debug)]
 pub struct Claim {
     memory: Arc<ResponseMemory>,
+    kind: Kind,
     state: Mutex<State>,
 }
 
@@ -113,15 +148,18 @@ impl Claim {
     pub fn take(&self, bytes: usize) -> bool {
         let mut state = self.state.lock();
         let needed = state.used_bytes.saturating_add(bytes);
-        if needed > state.held_bytes.max(CLAIM_FREE_BYTES) {
+        if needed > state.held_bytes.max(self.kind.free_bytes()) {
             let largest = self.memory.largest_bytes;
             if needed > largest {
                 state.shortage = Some(Shortage::TooLarge);
                 return false;
             }
             let step = needed.next_multiple_of(CLAIM_STEP_BYTES).min(largest);
-            if !self.memory.grant(&mut state.held_bytes, step) {
+            if !self.memory.grant(self.kind, &mut state.held_bytes, step) {
                 state.shortage = Some(Shortage::Taken { wanted_bytes: largest.min(2 * needed) });
+                // The caller has read these bytes already, and now drops them.
+                self.memory.freed.add(bytes);
+                self.memory.freed.release_if_due();
                 return false;
             }
         }
@@ -161,24 +199,23 @@ impl Claim {
     pub fn end_attempt(&self) -> Option<Shortage> {
         let mut state = self.state.lock();
         let shortage = state.shortage?;
-        self.memory.used.lock().free(std::mem::take(&mut *state).held_bytes);
+        self.memory.free(self.kind, &mut std::mem::take(&mut *state).held_bytes, 0);
         Some(shortage)
     }
 
     /// Takes memory before it is needed.
     pub fn try_reserve(&self, bytes: usize) -> bool {
-        self.memory.grant(&mut self.state.lock().held_bytes, bytes)
+        self.memory.grant(self.kind, &mut self.state.lock().held_bytes, bytes)
     }
 
     /// Returns what a complete response of this size does not need. Returns whether the claim still holds
     /// memory, and so must be kept until the response is sent.
     pub fn shrink_to(&self, bytes: usize) -> bool {
         let mut state = self.state.lock();
-        let held = if bytes > CLAIM_FREE_BYTES { bytes.min(state.held_bytes) } else { 0 };
+        let held = if bytes > self.kind.free_bytes() { bytes.min(state.held_bytes) } else { 0 };
         if held < state.held_bytes {
-            let mut used = self.memory.used.lock();
-            used.free(std::mem::replace(&mut state.held_bytes, held) - held);
-            used.responses += 1;
+            self.memory.free(self.kind, &mut state.held_bytes, held);
+            self.memory.used.lock().responses += 1;
         }
         held > 0
     }
@@ -195,6 +232,21 @@ mod tests {
     use super::*;
 
     const MIB: usize = 1 << 20;
+
+    #[test]
+    fn stalled_watchers_leave_memory_for_requests() {
+        let memory = ResponseMemory::new(64 * MIB);
+        let watch = || Some(memory.claim_for_events()).filter(|claim| claim.take(2 * MIB));
+        let mut stalled = Vec::from_iter(std::iter::from_fn(watch));
+        assert_eq!(stalled.len(), 16);
+        assert!(memory.claim().take(32 * MIB) && memory.claim_for_events().take(32 * MIB));
+        assert!(memory.claim_for_events().take(EVENTS_CLAIM_FREE_BYTES));
+        stalled.pop();
+        assert!(watch().is_some());
+        drop(stalled);
+        let Used { bytes, small_event_bytes, .. } = *memory.used.lock();
+        assert_eq!((bytes, small_event_bytes), (0, 0));
+    }
 
     #[test]
     fn large_claims_share_their_part_and_leave_room_for_small_ones() {

@@ -274,6 +274,8 @@ const CASES: &[Case] = &tests::cases![
     large_writes::large_lease_and_range_are_deleted_in_one_revision: alone slow,
     memory::large_lease_expires_within_the_limit: alone,
     memory::large_values_are_served_or_refused_within_the_limit,
+    memory::stalled_watchers_of_large_values_stay_within_the_limit: alone,
+    memory::watchers_that_wait_for_memory_get_each_event_once,
     memory::reaction_must_fit_a_small_member_that_is_down,
     memory::every_command_is_tried_or_small,
     memory::many_keys_fit_every_request: alone slow,

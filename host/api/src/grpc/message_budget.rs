@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use instar_env::memory::FreedBytes;
 use instar_node::scheduler::ClientId;
 use parking_lot::Mutex;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
@@ -29,6 +30,8 @@ pub struct MessageBudget {
     /// The bytes that have arrived of all messages which wait for the budget.
     waiting_bytes: AtomicUsize,
     max_waiting_bytes: usize,
+    /// Counts each message as it is admitted, when an earlier one has made room for it.
+    freed: FreedBytes,
 }
 
 /// Counts the bytes that have arrived of one message which waits for the budget, until it is dropped. The
@@ -51,7 +54,8 @@ impl MessageBudget {
         let [shared, reserve] = [kib(bytes), reserve_kib].map(|it| Semaphore::new(it as usize));
         let max_waiting_bytes = bytes.saturating_mul(limits::WAITING_MESSAGES_FACTOR);
         let (turns, waiting_bytes) = Default::default();
-        Self { shared, reserve, reserve_kib, turns, waiting_bytes, max_waiting_bytes }
+        let freed = FreedBytes::new(bytes);
+        Self { shared, reserve, reserve_kib, turns, waiting_bytes, max_waiting_bytes, freed }
     }
 
     /// The widest window that a call may have.
@@ -84,7 +88,11 @@ impl MessageBudget {
         };
         // Boxed, to keep the future small for small messages.
         match Box::pin(timeout(limits::RECEIVE_STALL, either)).await {
-            Ok(Ok(reserved)) => Ok(reserved),
+            Ok(Ok(reserved)) => {
+                self.freed.add(bytes);
+                self.freed.release_if_due();
+                Ok(reserved)
+            }
             Ok(Err(_)) | Err(_) => Err(too_many()),
         }
     }

@@ -44,6 +44,7 @@ impl NodeBackend {
         let query_pool = pool("query", shared.scheduler.read_threads(), Priority::Normal)?;
         let scan_pool = pool("scan", limits::BROWSE_SCAN_THREADS, Priority::Low)?;
         let module_pool = pool("module-query", limits::MODULE_QUERIES, Priority::Low)?;
+        shared.node.feed.limit_queues(caches.message_bytes());
         let pages = Arc::<PageCache>::default();
         let watch_cache_bytes = caches.watch_bytes();
         let previous_bytes = watch_cache_bytes / limits::WATCH_PREVIOUS_DIVISOR;

@@ -123,14 +123,14 @@ async fn serve_requests<C: WatchBackend + ProcedureBackend>(
             stream.set_unread(unread_bytes(responses));
         }
         let sent = send_queued(service, &mut rights, stream, live, &mut previous_values, responses);
-        let last_event = match sent.await? {
-            Ok(last_event) => last_event,
+        let last_key = match sent.await? {
+            Ok(last_key) => last_key,
             Err(status) => return Ok(Err(status)),
         };
         // This includes what the hub has sent directly since the last event that came here.
-        if let Some(event) = last_event {
+        if let Some(key) = last_key {
             let before = std::mem::replace(&mut recorded_bytes, responses.sent_bytes());
-            record_events(service, caller, &event, recorded_bytes - before);
+            record_events(service, caller, &key, recorded_bytes - before);
         }
         if !responses.has_room() {
             stream.set_unread(unread_bytes(responses));
@@ -143,16 +143,15 @@ async fn serve_requests<C: WatchBackend + ProcedureBackend>(
 fn record_events<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
-    event: &WatchEvent,
+    key: &[u8],
     bytes: usize,
 ) {
-    let key = event.key();
     let mount = service.backend.mount_of(key);
     let shown = mount.map_or(key, |mount| mount::without_options(key, &mount));
     accounting::record_events(service, caller, shown, bytes);
 }
 
-/// Sends the stream's messages while the client has room. Returns the last event among them.
+/// Sends the stream's messages while the client has room. Returns the key of the last event among them.
 async fn send_queued<C: WatchBackend + ProcedureBackend>(
     service: &Service<C>,
     rights: &mut WatcherRights<'_, C>,
@@ -160,8 +159,8 @@ async fn send_queued<C: WatchBackend + ProcedureBackend>(
     live: &LiveQueries<'_, C>,
     previous_values: &mut PreviousValues,
     responses: &mut Responses<'_, '_>,
-) -> Result<Result<Option<Arc<WatchEvent>>, Status>, Disconnected> {
-    let mut last_event = None;
+) -> Result<Result<Option<Vec<u8>>, Status>, Disconnected> {
+    let mut last_key = None;
     loop {
         if let Err(status) = rights.check().await {
             return Ok(Err(status));
@@ -176,9 +175,12 @@ async fn send_queued<C: WatchBackend + ProcedureBackend>(
         }
         let mut is_small = false;
         if let WatchMessage::Events { events, prev_kv, .. } = &message {
-            last_event = events.last().cloned();
+            last_key = events.last().map(|event| event.key().to_vec());
             let bytes = events.iter().map(|event| event.encoded.len()).sum();
-            let room = limits::WATCH_SMALL_RESPONSE_BYTES.checked_sub(bytes);
+            let room = stream
+                .share_bytes()
+                .clamp(limits::STREAM_QUEUE_BYTES, limits::WATCH_SMALL_RESPONSE_BYTES)
+                .checked_sub(bytes);
             is_small = room.is_some();
             if let Some(room) = room.filter(|_| *prev_kv) {
                 let found =
@@ -190,8 +192,11 @@ async fn send_queued<C: WatchBackend + ProcedureBackend>(
             }
         }
         let (id, revision, source, prev_kv, fragment) = match message {
-            WatchMessage::Events { id, revision, events, prev_kv, fragment } if !is_small => {
-                (id, revision, Source::in_memory(events), prev_kv, fragment)
+            WatchMessage::Events { id, watcher, revision, events, prev_kv, fragment }
+                if !is_small =>
+            {
+                let stored = stream.locate(watcher, &events);
+                (id, revision, Source::in_memory(events, stored), prev_kv, fragment)
             }
             WatchMessage::Stored { id, revision, events, prev_kv, fragment } => {
                 (id, revision, Source::stored(*events), prev_kv, fragment)
@@ -204,11 +209,11 @@ async fn send_queued<C: WatchBackend + ProcedureBackend>(
         let message = LargeMessage { service, stream, id, revision, prev_kv, fragment };
         // Boxed, because it is rare and would enlarge every stream's future.
         match Box::pin(message.send(source, rights, previous_values, responses)).await? {
-            Ok(last) => last_event = last.or(last_event),
+            Ok(last) => last_key = last.or(last_key),
             Err(status) => return Ok(Err(status)),
         }
     }
-    Ok(Ok(last_event))
+    Ok(Ok(last_key))
 }
 
 /// Call it after looking up previous values: one on a damaged page must not look like one that never existed.

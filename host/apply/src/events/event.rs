@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Weak;
 
 use bytes::Bytes;
+use instar_runtime::Claim;
 use parking_lot::Mutex;
 use prost::Message;
 use prost::encoding::{
@@ -43,6 +44,8 @@ pub struct WatchEvent {
     pub encoded: Box<[u8]>,
     /// The previous `mvccpb.KeyValue`. Set on first use, and valid while a cache keeps it.
     pub previous: Mutex<Weak<Option<Bytes>>>,
+    /// The memory that is charged for `encoded` while unsent responses refer to it. They share one claim.
+    pub claim: Mutex<Weak<Claim>>,
 }
 
 impl WatchEvent {
@@ -88,8 +91,8 @@ impl WatchEvent {
             }
         }
         let is_create = !is_delete && create_revision == mod_revision;
-        let previous = Mutex::default();
-        Some(WatchEvent { revision, key, is_delete, is_create, encoded, previous })
+        let (previous, claim) = Default::default();
+        Some(WatchEvent { revision, key, is_delete, is_create, encoded, previous, claim })
     }
 
     /// The key of the event that a row of the `key` table would make.

@@ -17,7 +17,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use instar_env::tunable;
@@ -69,12 +69,12 @@ struct Queue {
 impl Queue {
     /// Appends a batch, or a gap if the queue is full. Returns false if the queue already ends with
     /// a gap.
-    fn push(&mut self, batch: &Arc<EventBatch>) -> bool {
+    fn push(&mut self, batch: &Arc<EventBatch>, max_bytes: usize) -> bool {
         if self.has_gap() {
             return false;
         }
         let is_full = self.batches.len() + 1 >= tunable!(limits::WATCH_FEED_BATCHES)
-            || !self.batches.is_empty() && self.bytes + batch.bytes > limits::WATCH_FEED_BYTES;
+            || !self.batches.is_empty() && self.bytes + batch.bytes > max_bytes;
         let batch = if is_full {
             Arc::new(EventBatch { events: None, bytes: 0, ..**batch })
         } else {
@@ -104,14 +104,14 @@ impl Subscriber {
         self.queue.lock()
     }
 
-    fn deliver(&self, batch: &Arc<EventBatch>) {
+    fn deliver(&self, batch: &Arc<EventBatch>, max_bytes: usize) {
         if !self.is_active.load(Ordering::SeqCst) {
             return;
         }
         let mut events = batch.events.iter().flatten();
         let is_match = events.any(|event| self.filter.may_match(event.key()));
         let mut queue = self.lock();
-        let should_wake = queue.push(batch) && (queue.is_due() || is_match);
+        let should_wake = queue.push(batch, max_bytes) && (queue.is_due() || is_match);
         drop(queue);
         if should_wake {
             self.woken.notify_one();
@@ -123,6 +123,8 @@ impl Subscriber {
 pub struct EventFeed {
     revision: AtomicU64,
     subscribers: Vec<Subscriber>,
+    /// The size of the events in one subscriber's queue. The queues share the events' memory.
+    max_queue_bytes: AtomicUsize,
 }
 
 impl EventFeed {
@@ -130,7 +132,13 @@ impl EventFeed {
         EventFeed {
             revision: AtomicU64::new(revision.max(FIRST_REVISION)),
             subscribers: (0..subscribers).map(|_| Subscriber::default()).collect(),
+            max_queue_bytes: AtomicUsize::new(limits::WATCH_FEED_BYTES),
         }
+    }
+
+    /// Lowers the size of the subscribers' queues.
+    pub fn limit_queues(&self, bytes: usize) {
+        self.max_queue_bytes.fetch_min(bytes, Ordering::Relaxed);
     }
 
     /// The revision of the latest view.
@@ -261,7 +269,7 @@ impl EventFeed {
         let (before, revision) = (before as i64, revision as i64);
         let batch = Arc::new(EventBatch { before, revision, events, bytes });
         for subscriber in &self.subscribers {
-            subscriber.deliver(&batch);
+            subscriber.deliver(&batch, self.max_queue_bytes.load(Ordering::Relaxed));
         }
     }
 }
@@ -347,6 +355,18 @@ mod tests {
         assert!(feed.take(0).is_none(), "nothing is queued after a gap");
         feed.publish(last + 2, Some(Vec::new()));
         assert_eq!(feed.take(0).unwrap().0.before, last as i64 + 1);
+    }
+
+    #[test]
+    fn queue_ends_with_a_gap_at_its_lowered_size() {
+        let feed = EventFeed::new(1, 1);
+        feed.set_active(0, true);
+        feed.limit_queues(2_500);
+        let row = KeyValue { value: vec![0; 1_000].into(), ..Default::default() }.encode_to_vec();
+        let event = Arc::new(WatchEvent::from_row(&[0; 17], &row).unwrap());
+        (2..9).for_each(|revision| feed.publish(revision, Some(vec![event.clone()])));
+        let queued = std::iter::from_fn(|| feed.take(0)).map(|(batch, _)| batch.events.is_some());
+        assert_eq!(Vec::from_iter(queued), [true, true, false]);
     }
 
     /// An expired lease deletes its keys, at one revision each, and is itself an event of another

@@ -83,7 +83,7 @@ fn memory_limit_sizes_the_caches_and_what_is_in_flight() {
         let caches = config(&[&format!("--memory-limit-bytes={}", limit << 20)]).caches;
         [caches.total_bytes >> 20, caches.in_flight_bytes() >> 20, caches.message_bytes() >> 20]
     };
-    assert_eq!([256, 1_024, 8_192].map(mebibytes), [[32, 128, 8], [48, 256, 32], [48, 512, 256]]);
+    assert_eq!([256, 1_024, 8_192].map(mebibytes), [[32, 128, 4], [48, 256, 16], [48, 512, 128]]);
     let (message, status) = rejection(&["--memory-limit-bytes=512"]);
     assert!(message.contains("write at least 67108864") && status == 1, "{message}");
 }

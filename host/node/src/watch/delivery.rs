@@ -132,7 +132,7 @@ impl Delivery {
         state.lagging.insert((watcher.next, key));
         stream.reached = stream.reached.max(next - 1);
         let revision = self.revision.max(state.revision);
-        if let Some(message) = events_message(watcher, revision, &pending.events.into()) {
+        if let Some(message) = events_message(key, watcher, revision, &pending.events.into()) {
             stream.outbox.push(message);
         }
         if let Some(span) = self.spans.remove(&key).filter(|_| watcher.live.is_none()) {

@@ -179,6 +179,11 @@ impl WatchStream<'_> {
         self.hub.lock().streams.get(&self.number).is_some_and(|stream| stream.outbox.has_room())
     }
 
+    /// The bytes that may wait for this stream's client, out of the budget of all streams.
+    pub fn share_bytes(&self) -> usize {
+        self.hub.lock().streams.get(&self.number).map_or(0, |stream| stream.outbox.share_bytes())
+    }
+
     /// Takes the next message to send.
     pub fn pop(&self) -> Option<WatchMessage> {
         let mut state = self.hub.lock();
@@ -556,7 +561,7 @@ impl State {
         }
         // The revision is from a row that the guest wrote, so it may be `i64::MAX`.
         watcher.advance_to(revision.saturating_add(1));
-        if let Some(message) = events_message(watcher, revision, events) {
+        if let Some(message) = events_message(key, watcher, revision, events) {
             deliver(&mut stream.outbox, message);
         }
     }
@@ -623,6 +628,7 @@ impl State {
 
 /// Builds a response, or `None` if the watcher filters out all of the events.
 pub(super) fn events_message(
+    key: WatcherKey,
     watcher: &mut Watcher,
     revision: i64,
     events: &Arc<[Arc<WatchEvent>]>,
@@ -634,7 +640,7 @@ pub(super) fn events_message(
     let prev_kv = watcher.prev_kv;
     let fragment = watcher.fragment;
     watcher.quiet = false;
-    Some(WatchMessage::Events { id: watcher.id, revision, events, prev_kv, fragment })
+    Some(WatchMessage::Events { id: watcher.id, watcher: key, revision, events, prev_kv, fragment })
 }
 
 #[cfg(test)]

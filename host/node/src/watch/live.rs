@@ -72,12 +72,11 @@ impl WatchStream<'_> {
     /// Queues a result, unless the watcher no longer exists. The caller has waited for room.
     pub fn send_result(
         &self,
-        watcher: WatcherKey,
+        key: WatcherKey,
         result: Arc<WatchEvent>,
     ) -> Result<(), OutdatedResult> {
         let State { watchers, streams, .. } = &mut *self.hub.lock();
-        let (Some(watcher), Some(stream)) =
-            (watchers.get_mut(&watcher), streams.get_mut(&self.number))
+        let (Some(watcher), Some(stream)) = (watchers.get_mut(&key), streams.get_mut(&self.number))
         else {
             return Ok(());
         };
@@ -91,8 +90,14 @@ impl WatchStream<'_> {
         watcher.start_revision = watcher.start_revision.max(revision);
         watcher.quiet = false;
         let (id, events) = (watcher.id, Arc::from([result]));
-        let message =
-            WatchMessage::Events { id, revision, events, prev_kv: false, fragment: false };
+        let message = WatchMessage::Events {
+            id,
+            watcher: key,
+            revision,
+            events,
+            prev_kv: false,
+            fragment: false,
+        };
         stream.outbox.send(message);
         Ok(())
     }

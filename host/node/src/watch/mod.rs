@@ -14,7 +14,8 @@
 //!
 //! When revisions arrive one at a time and the outbox is empty, events bypass it ([`Shortcut`]).
 //!
-//! A revision that is too large for memory reaches a stream as a reference to its rows (`stored`).
+//! A revision that is too large for memory reaches a stream as a reference to its rows (`stored`). A stream
+//! that must wait for memory turns the events of a message into such a reference too.
 //!
 //! The watcher of a live query gets no stored events. The API gives it the query's results (`live`).
 //!

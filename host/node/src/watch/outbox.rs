@@ -53,6 +53,8 @@ pub enum WatchMessage {
     },
     Events {
         id: i64,
+        /// Unlike `id`, no later watcher has the same key.
+        watcher: WatcherKey,
         revision: i64,
         events: Arc<[Arc<WatchEvent>]>,
         /// Whether to include previous values. The sender looks them up.
@@ -172,9 +174,14 @@ impl Outbox {
         self.progress
     }
 
+    /// The bytes that may wait for the client. It falls as other streams use up the hub's budget.
+    pub fn share_bytes(&self) -> usize {
+        self.waiting.limit()
+    }
+
     /// The size limit for a response to a lagging watcher. A single revision may exceed it.
     pub fn max_response_bytes(&self) -> usize {
-        self.waiting.limit().min(limits::WATCH_RESPONSE_BYTES)
+        self.share_bytes().min(limits::WATCH_RESPONSE_BYTES)
     }
 
     pub fn set_unread(&mut self, bytes: usize) {

@@ -46,7 +46,8 @@ pub struct Page {
 #[derive(Debug)]
 struct Slot {
     from: i64,
-    page: OnceCell<Arc<Page>>,
+    /// With the size of its events.
+    page: OnceCell<(Arc<Page>, usize)>,
 }
 
 /// The most recently read pages.
@@ -64,8 +65,23 @@ impl PageCache {
         read: impl FnOnce() -> F,
     ) -> Result<Arc<Page>, PageError> {
         let slot = self.slot(from);
-        let read = async || read().await.map(Arc::new);
-        slot.page.get_or_try_init(read).await.cloned()
+        let read = async || {
+            let page = read().await?;
+            let bytes = page.events.iter().map(|event| event.bytes()).sum();
+            Ok::<_, PageError>((Arc::new(page), bytes))
+        };
+        let (page, _) = slot.page.get_or_try_init(read).await?;
+        self.evict_by_size();
+        Ok(page.clone())
+    }
+
+    /// A page with a large value exceeds the usual size of a page.
+    fn evict_by_size(&self) {
+        let mut slots = self.slots.lock();
+        let size = |slot: &Arc<Slot>| slot.page.get().map_or(0, |(_, bytes)| *bytes);
+        while slots.iter().map(size).sum::<usize>() > limits::WATCH_CACHED_PAGES_BYTES {
+            slots.pop_front();
+        }
     }
 
     fn slot(&self, from: i64) -> Arc<Slot> {
@@ -89,7 +105,23 @@ impl PageCache {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
+    use proto::mvccpb::KeyValue;
+
     use super::*;
+
+    #[tokio::test]
+    async fn pages_with_large_values_stay_within_the_size() {
+        let cache = PageCache::default();
+        let value = vec![0; limits::WATCH_CACHED_PAGES_BYTES / 3].into();
+        let row = KeyValue { value, ..KeyValue::default() }.encode_to_vec();
+        for from in 1..=4 {
+            let events = vec![Arc::new(WatchEvent::from_row(&[0; 17], &row).unwrap())];
+            let page = Page { from, next: 9, compacted: 0, revision: 9, events, is_large: false };
+            cache.page(from, async || Ok(page)).await.unwrap();
+        }
+        assert_eq!(Vec::from_iter(cache.slots.lock().iter().map(|slot| slot.from)), [3, 4]);
+    }
 
     #[tokio::test]
     async fn concurrent_readers_share_one_read() {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use instar_apply::{KEY_TABLE, WatchEvent};
 use instar_storage::{StorageError, Tables, View};
 
-use super::hub::{HashMap, PastEvents};
+use super::hub::{HashMap, PastEvents, WatchStream};
 use super::page_cache::PageError;
 use super::watcher::{Selection, Watcher, WatcherKey};
 use super::watcher_index::WatcherIndex;
@@ -147,9 +147,10 @@ impl SpanFinder {
     }
 }
 
-/// One watcher's events in a large revision. A clone is a position in them.
+/// One watcher's events in a large revision, or in a few revisions. A clone is a position in them.
 #[derive(Debug, Clone)]
 pub struct StoredEvents {
+    /// The first revision.
     revision: i64,
     /// `None` after the last part.
     rest: Option<RowSpan>,
@@ -185,5 +186,20 @@ impl StoredEvents {
             }
         }
         Ok(StoredPart::End)
+    }
+}
+
+impl WatchStream<'_> {
+    /// Where the events of one of a watcher's messages can be read again. Returns `None` if the watcher has ended,
+    /// or watches a live query, whose results are not stored.
+    pub fn locate(&self, watcher: WatcherKey, events: &[Arc<WatchEvent>]) -> Option<StoredEvents> {
+        let state = self.hub.lock();
+        let watcher = state.watchers.get(&watcher).filter(|it| it.live.is_none())?;
+        let (first, last) = (events.first()?.revision, events.last()?.revision);
+        Some(StoredEvents::new(
+            watcher,
+            first,
+            RowSpan::of_revisions(first..last.saturating_add(1)),
+        ))
     }
 }

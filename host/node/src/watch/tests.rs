@@ -252,7 +252,7 @@ fn with_stored_events(message: WatchMessage, rows: &Rows) -> WatchMessage {
     if read.is_empty() {
         message
     } else {
-        WatchMessage::Events { id, revision, events: read.into(), prev_kv, fragment }
+        WatchMessage::Events { id, watcher: 0, revision, events: read.into(), prev_kv, fragment }
     }
 }
 

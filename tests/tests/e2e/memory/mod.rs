@@ -3,6 +3,7 @@
 //! The slow cases run each read (`reads`) and each write (`writes`) on stores of four shapes. With
 //! `INSTAR_SHOW_MEMORY=1` they print the member's peak for each.
 
+mod large_values;
 mod limit;
 mod reads;
 mod store;
@@ -103,6 +104,28 @@ pub async fn large_values_are_served_or_refused_within_the_limit(
         async |store: &Store| store.ctl()?.succeeds("del /large/ --prefix").await.map(drop);
     writes::delete_beside_watchers(&store, delete).await?;
     store.ctl()?.doctor_says("of its 268 MB of memory").await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn stalled_watchers_of_large_values_stay_within_the_limit(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    needs_instar!(ctx, "etcd needs more memory");
+    large_values::stall_watchers(&Store::empty(&ctx, LARGE_VALUES).await?).await?;
+    Ok(Verdict::Passed)
+}
+
+/// The revision is in memory for the first shape, and too large for that for the second.
+pub async fn watchers_that_wait_for_memory_get_each_event_once(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    needs_instar!(ctx, "etcd needs more memory");
+    let mut store = Store::empty(&ctx, MANY_KEYS).await?;
+    for (keys, key_bytes, value_bytes) in [(60, 24, 100_000), (3_000, 1_000, 32)] {
+        store.shape = Shape { keys, key_bytes, value_bytes, leases: 0 };
+        store.fill().await?;
+        writes::delete_beside_many_watchers(&store).await?;
+    }
     Ok(Verdict::Passed)
 }
 

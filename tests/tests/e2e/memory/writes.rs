@@ -9,6 +9,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use tests::client::prefix;
 
+use super::large_values::{put_large_values, stall_watchers};
 use super::limit::Limit;
 use super::store::{LEASE, LONG, PREFIX, Store};
 
@@ -26,11 +27,12 @@ pub enum Write {
     /// Of the file that the reads have exported.
     Import,
     LargePuts,
+    StalledWatchers,
     NewMember,
 }
 
 impl Write {
-    pub const ALL: [Write; 9] = [
+    pub const ALL: [Write; 10] = [
         Write::Delete,
         Write::DeleteWithPreviousValues,
         Write::InterruptedDelete,
@@ -39,6 +41,7 @@ impl Write {
         Write::DeleteWithPublishedKeys,
         Write::Import,
         Write::LargePuts,
+        Write::StalledWatchers,
         Write::NewMember,
     ];
 
@@ -75,6 +78,7 @@ impl Write {
                 store.wait_for_keys(store.shape.keys).await
             }
             Write::LargePuts => put_large_values(store).await,
+            Write::StalledWatchers => stall_watchers(store).await,
             Write::NewMember => add_member(store).await,
         }
     }
@@ -136,20 +140,28 @@ async fn interrupt_delete(store: &mut Store) -> Result<()> {
     Ok(())
 }
 
+fn watch_of_delete(store: &Store) -> pb::WatchCreateRequest {
+    let pb::RangeRequest { key, range_end, .. } = prefix(PREFIX);
+    let start_revision = store.filled_at + 1;
+    pb::WatchCreateRequest { key, range_end, start_revision, prev_kv: true, ..Default::default() }
+}
+
+/// Their fragments do not fit at once, so they wait for memory in the middle of the revision.
+pub async fn delete_beside_many_watchers(store: &Store) -> Result<()> {
+    let request = pb::WatchCreateRequest { fragment: true, ..watch_of_delete(store) };
+    let watched = try_join_all((0..50).map(|_| watch(store, request.clone(), store.shape.keys)));
+    let done = tokio::time::timeout(LONG, try_join(watched, delete(store))).await;
+    store.check("a delete beside many watchers")?;
+    done?.map(drop)
+}
+
 /// `delete` removes all keys in one revision.
 pub async fn delete_beside_watchers(
     store: &Store,
     delete: impl AsyncFnOnce(&Store) -> Result<()>,
 ) -> Result<()> {
-    let pb::RangeRequest { key, range_end, .. } = prefix(PREFIX);
-    let start_revision = store.filled_at + 1;
-    let all = pb::WatchCreateRequest {
-        key,
-        range_end,
-        start_revision,
-        prev_kv: true,
-        ..Default::default()
-    };
+    let all = watch_of_delete(store);
+    let start_revision = all.start_revision;
     let one = pb::WatchCreateRequest {
         key: store.shape.key(7).into(),
         range_end: Default::default(),
@@ -212,23 +224,6 @@ async fn watch(store: &Store, request: pb::WatchCreateRequest, events: usize) ->
     }
     ensure!(received == events, "{received} of {events} events");
     Ok(())
-}
-
-/// Many clients write the largest values at once, and watchers do not read them.
-async fn put_large_values(store: &Store) -> Result<()> {
-    let mut unread = Vec::new();
-    for _ in 0..200 {
-        let create = pb::WatchCreateRequest { key: "/other".into(), ..Default::default() };
-        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        unread.push(
-            store.client().watch.watch(stream::iter([create]).chain(stream::pending())).await?,
-        );
-    }
-    let value = "v".repeat(1_400_000);
-    let put =
-        try_join_all((0..200).map(async |_| store.client().put("/other", &value).await)).await;
-    store.check("large puts")?;
-    Ok(put.map(drop)?)
 }
 
 /// One member sends a snapshot, and the other receives it and builds its index.

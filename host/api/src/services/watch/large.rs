@@ -4,6 +4,8 @@
 //! responses. A response ends between two revisions once it is large, and inside a revision only if the watcher
 //! has asked for fragments. If one revision does not fit, the watcher ends as compacted: etcd's clients, and
 //! Kubernetes, then read the keys again.
+//!
+//! Invariant: a stream that waits for memory holds no event that storage has too.
 
 use std::sync::Arc;
 
@@ -15,13 +17,14 @@ use instar_node::watch::{StoredEvents, StoredPart, WatchStream};
 use instar_runtime::{Claim, Shortage};
 
 use super::rights::WatcherRights;
-use super::{Changes, EVENTS, FRAGMENT, PreviousValues, WATCH_ID, check_service};
+use super::{Changes, EVENTS, FRAGMENT, PreviousValues, WATCH_ID, check_service, unread_bytes};
 use crate::backend::WatchBackend;
 use crate::context::Service;
 use crate::grpc::call::Disconnected;
 use crate::grpc::status::{Code, Status};
 use crate::grpc::streaming::Responses;
 use crate::grpc::wire::{Frame, ResponseHeader, number_bytes, put_number, put_prefix};
+use crate::limits;
 
 const TOO_LARGE: &str = "instar: the events of one revision do not fit in this member's memory; read the \
                          keys again, and watch with fragments or without previous values";
@@ -30,31 +33,43 @@ const TOO_LARGE: &str = "instar: the events of one revision do not fit in this m
 #[derive(Clone)]
 pub(super) struct Source {
     part: Arc<[Arc<WatchEvent>]>,
+    /// The number of the next event, counted from the start of `part`.
     at: usize,
+    /// Reads `part` again, and all later parts. `None` if the events are only in memory.
+    from_part: Option<StoredEvents>,
     later_parts: Option<StoredEvents>,
 }
 
 impl Source {
-    pub(super) fn in_memory(part: Arc<[Arc<WatchEvent>]>) -> Self {
-        Self { part, at: 0, later_parts: None }
+    /// `stored` has the same events.
+    pub(super) fn in_memory(part: Arc<[Arc<WatchEvent>]>, stored: Option<StoredEvents>) -> Self {
+        Self { part, at: 0, from_part: stored, later_parts: None }
     }
 
     pub(super) fn stored(events: StoredEvents) -> Self {
-        Self { part: Arc::default(), at: 0, later_parts: Some(events) }
+        Self { part: Arc::default(), at: 0, from_part: None, later_parts: Some(events) }
+    }
+
+    /// Drops the events that can be read again.
+    fn release(&mut self) {
+        if let Some(stored) = self.from_part.take() {
+            (self.part, self.later_parts) = (Arc::default(), Some(stored));
+        }
     }
 
     async fn peek(&mut self, backend: &impl WatchBackend) -> Result<Option<Arc<WatchEvent>>, Stop> {
-        if self.at == self.part.len()
-            && let Some(later) = &mut self.later_parts
-        {
+        while self.at >= self.part.len() {
+            self.at -= std::mem::take(&mut self.part).len();
+            self.from_part.clone_from(&self.later_parts);
+            let Some(later) = &mut self.later_parts else { return Ok(None) };
             let failed = |error: String| Stop::Failed(Status::new(Code::Unavailable, error));
             match later.next(backend).await.map_err(|error| failed(error.to_string()))? {
-                StoredPart::Events(part) => (self.part, self.at) = (part.into(), 0),
+                StoredPart::Events(part) => self.part = part.into(),
                 StoredPart::End => self.later_parts = None,
                 StoredPart::Compacted(revision) => return Err(Stop::Compacted(revision)),
             }
         }
-        Ok(self.part.get(self.at).cloned())
+        Ok(Some(self.part[self.at].clone()))
     }
 }
 
@@ -67,13 +82,20 @@ enum Stop {
 }
 
 /// A response without its header.
+#[derive(Default)]
 struct Built {
     body: Vec<u8>,
-    /// The response's only event, which follows `body`. It is not copied, so that all watchers of a large value
-    /// share its memory. `None` if `body` is the whole response.
-    shared_event: Option<Bytes>,
+    /// The response's only event, which follows `body`. `None` if `body` is the whole response.
+    shared_event: Option<SharedEvent>,
     events: u64,
     last_event: Option<Arc<WatchEvent>>,
+}
+
+/// An event that is not copied, so that all watchers of a large value share its memory.
+struct SharedEvent {
+    event: Arc<WatchEvent>,
+    /// The claim of another response with this event. Without one, this response's claim covers the event.
+    other_claim: Option<Arc<Claim>>,
 }
 
 /// Lends the encoding of an event to `Bytes`.
@@ -87,41 +109,44 @@ impl AsRef<[u8]> for Encoded {
 
 impl Built {
     fn bytes(&self) -> usize {
-        self.body.len() + self.shared_event.as_ref().map_or(0, Bytes::len)
+        self.body.len() + self.shared_event.as_ref().map_or(0, |it| it.event.encoded.len())
     }
 
-    /// The whole response so far, to append to.
-    fn whole_body(&mut self) -> &mut Vec<u8> {
-        if let Some(event) = self.shared_event.take() {
-            self.body.extend_from_slice(&event);
+    /// The whole response so far, to append to. `None` if the claim cannot grow by a copy of the shared event.
+    fn whole_body(&mut self, claim: &Claim) -> Option<&mut Vec<u8>> {
+        if let Some(SharedEvent { event, other_claim }) = self.shared_event.take() {
+            if other_claim.is_some() && !claim.take(event.encoded.len()) {
+                return None;
+            }
+            self.body.extend_from_slice(&event.encoded);
         }
-        &mut self.body
+        Some(&mut self.body)
     }
 
-    /// Adds the first event of `change`. Returns false if the claim cannot grow by its size.
-    fn add(&mut self, change: Changes<'_>, claim: &Claim) -> bool {
+    /// Adds the first event of `change`. Returns `None` if the claim cannot grow by its size.
+    fn add(&mut self, change: Changes<'_>, claim: &Claim) -> Option<()> {
+        let event = &change.events[0];
         if self.events == 0 && change.previous(0).is_none() {
-            if !claim.take(change.bytes(0)) {
-                return false;
-            }
+            let other_claim = event.claim.lock().upgrade();
+            (other_claim.is_some() || claim.take(change.bytes(0))).then_some(())?;
             put_prefix(&mut self.body, EVENTS, change.content_bytes(0));
-            self.shared_event = Some(Bytes::from_owner(Encoded(change.events[0].clone())));
+            self.shared_event = Some(SharedEvent { event: event.clone(), other_claim });
         } else {
-            if !claim.take_for(self.whole_body(), change.bytes(0)) {
-                return false;
-            }
+            claim.take_for(self.whole_body(claim)?, change.bytes(0)).then_some(())?;
             change.put(0, &mut self.body);
         }
         self.events += 1;
-        self.last_event = Some(change.events[0].clone());
-        true
+        self.last_event = Some(event.clone());
+        Some(())
     }
 
     fn into_frame(self, header: &ResponseHeader, claim: Arc<Claim>) -> Frame {
-        match self.shared_event {
-            Some(event) => Frame::in_parts(header, &self.body, &with_claim(event, claim)),
-            None => Frame::response(header, &with_claim(self.body.into(), claim)),
-        }
+        let Some(SharedEvent { event, other_claim }) = self.shared_event else {
+            return Frame::response(header, &with_claim(self.body.into(), claim));
+        };
+        let claim = other_claim.unwrap_or(claim);
+        *event.claim.lock() = Arc::downgrade(&claim);
+        Frame::in_parts(header, &self.body, &with_claim(Bytes::from_owner(Encoded(event)), claim))
     }
 }
 
@@ -136,17 +161,20 @@ pub(super) struct LargeMessage<'a, C> {
 }
 
 impl<C: WatchBackend> LargeMessage<'_, C> {
-    /// Returns the last event that it has sent.
+    /// Returns the key of the last event that it has sent.
     pub(super) async fn send(
         &self,
         mut source: Source,
         rights: &mut WatcherRights<'_, C>,
         previous_values: &mut PreviousValues,
         responses: &mut Responses<'_, '_>,
-    ) -> Result<Result<Option<Arc<WatchEvent>>, Status>, Disconnected> {
-        let mut last_event = None;
+    ) -> Result<Result<Option<Vec<u8>>, Status>, Disconnected> {
+        let mut last_key = None;
+        // A claim covers the response. This counts the stream as busy, so that it gets no further large message
+        // while the hub's budget is used up.
+        self.stream.set_unread(limits::STREAM_QUEUE_BYTES);
         loop {
-            let claim = self.service.backend.scheduler().response_memory().claim();
+            let claim = self.service.backend.scheduler().response_memory().claim_for_events();
             let built = self.build_when_possible(&mut source, previous_values, &claim);
             let built = match responses.drive_until(built).await? {
                 Ok(built) => built,
@@ -168,15 +196,14 @@ impl<C: WatchBackend> LargeMessage<'_, C> {
                 self.stream.withdraw(&[self.id].into(), "");
                 break;
             }
-            if built.last_event.is_none() {
-                break;
-            }
+            let Some(last_event) = &built.last_event else { break };
+            last_key = Some(last_event.key().to_vec());
             metrics().watches.events.inc_by(built.events);
-            last_event.clone_from(&built.last_event);
             let header = self.service.header(self.revision as u64);
             responses.send(built.into_frame(&header, claim)).await?;
         }
-        Ok(Ok(last_event))
+        self.stream.set_unread(unread_bytes(responses));
+        Ok(Ok(last_key))
     }
 
     /// Waits while other responses hold the memory.
@@ -186,10 +213,12 @@ impl<C: WatchBackend> LargeMessage<'_, C> {
         previous_values: &mut PreviousValues,
         claim: &Claim,
     ) -> Result<Built, Stop> {
-        let start = source.clone();
+        let mut start = source.clone();
         loop {
             let built = self.build(source, previous_values, claim).await;
             let Some(shortage) = claim.end_attempt() else { return built };
+            start.release();
+            *source = start.clone();
             if self.service.backend.scheduler().wait_for_memory(claim, shortage).await.is_err() {
                 let why =
                     if shortage == Shortage::TooLarge { "is too large" } else { "finds no memory" };
@@ -199,7 +228,6 @@ impl<C: WatchBackend> LargeMessage<'_, C> {
                 );
                 return built;
             }
-            *source = start.clone();
         }
     }
 
@@ -210,7 +238,7 @@ impl<C: WatchBackend> LargeMessage<'_, C> {
         claim: &Claim,
     ) -> Result<Built, Stop> {
         let backend = &*self.service.backend;
-        let mut built = Built { body: Vec::new(), shared_event: None, events: 0, last_event: None };
+        let mut built = Built::default();
         put_number(&mut built.body, WATCH_ID, self.id as u64);
         let overhead =
             self.service.header(self.revision as u64).bytes() + number_bytes(FRAGMENT, 1);
@@ -226,13 +254,12 @@ impl<C: WatchBackend> LargeMessage<'_, C> {
                 && (self.fragment || last.revision != event.revision)
             {
                 if self.fragment {
-                    put_number(built.whole_body(), FRAGMENT, 1);
+                    let short = Stop::Short(last.revision);
+                    put_number(built.whole_body(claim).ok_or(short)?, FRAGMENT, 1);
                 }
                 break;
             }
-            if !built.add(change, claim) {
-                return Err(Stop::Short(event.revision));
-            }
+            built.add(change, claim).ok_or(Stop::Short(event.revision))?;
             source.at += 1;
         }
         check_service(self.service).map_err(Stop::Failed)?;
