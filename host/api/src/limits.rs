@@ -67,6 +67,11 @@ pub const SMALL_FRAMES_BYTES: usize = 256 * CONCURRENT_CALLS as usize;
 pub const COALESCED_WRITE_BYTES: usize = 1 << 10;
 /// How long a client may make no progress while it receives a message.
 pub const SEND_STALL: Duration = Duration::from_secs(60);
+/// The same for a large watch response, while other responses wait for its memory. It is well below the
+/// request timeout, after which those others fail.
+pub const WATCH_SEND_STALL: Duration = Duration::from_secs(2);
+/// How often that is checked.
+pub const LARGE_SEND_CHECK: Duration = Duration::from_millis(250);
 /// The HTTP/2 send buffer of one call.
 pub const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// Messages up to this size are queued without waiting for the client's window.

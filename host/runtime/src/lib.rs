@@ -38,6 +38,7 @@ pub use error::{
     StepError,
 };
 pub use events::{Events, RowRef};
+pub use limits::EVENTS_CLAIM_FREE_BYTES;
 pub use loader::Runtime;
 pub use machine::Machine;
 pub use machine::apply::{Applied, ReusableInstance};

@@ -37,6 +37,8 @@ struct Used {
     small_event_bytes: usize,
     /// How many times a claim has released memory after its response was built.
     responses: u64,
+    /// How many times a claim could not grow because others hold the memory.
+    refusals: u64,
 }
 
 impl ResponseMemory {
@@ -67,6 +69,11 @@ impl ResponseMemory {
         self.used.lock().responses
     }
 
+    /// Keeps changing while a response waits for memory.
+    pub fn refusals(&self) -> u64 {
+        self.used.lock().refusals
+    }
+
     /// Raises what a claim holds.
     fn grant(&self, kind: Kind, held: &mut usize, bytes: usize) -> bool {
         let half = self.shared_bytes / 2;
@@ -74,6 +81,7 @@ impl ResponseMemory {
         let mut used = self.used.lock();
         let after = self.changed(*used, kind, *held, bytes);
         if after.bytes > limit || after.small_event_bytes > used.small_event_bytes.max(half) {
+            used.refusals += 1;
             return false;
         }
         (*used, *held) = (after, bytes);

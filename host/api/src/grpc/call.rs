@@ -297,6 +297,9 @@ pub(crate) struct Responder<'a> {
     shared: Option<SharedSendStream>,
     /// Whether a message has been partly sent.
     is_mid_message: bool,
+    /// Whether `poll_send` passes copies to h2. A part that waits for a full socket outlives its call, and would
+    /// keep its whole message in memory.
+    pub(super) sends_copies: bool,
     backlog: &'a SendBacklog,
     /// Counts sent messages.
     meter: Call<'a>,
@@ -318,6 +321,7 @@ impl<'a> Responder<'a> {
             stream: None,
             shared: None,
             is_mid_message: false,
+            sends_copies: false,
             backlog,
             meter,
             sent_bytes: 0,
@@ -418,6 +422,7 @@ impl<'a> Responder<'a> {
         cx: &mut Context<'_>,
         frame: &mut Frame,
     ) -> Poll<Result<(), Disconnected>> {
+        let sends_copies = self.sends_copies;
         for part in [&mut frame.head, &mut frame.body] {
             while !part.is_empty() {
                 let stream = self.stream()?;
@@ -427,7 +432,9 @@ impl<'a> Responder<'a> {
                     capacity => capacity,
                 };
                 if capacity > 0 {
-                    stream.send_data(part.split_to(capacity.min(part.len())), false)?;
+                    let data = part.split_to(capacity.min(part.len()));
+                    let data = if sends_copies { Bytes::copy_from_slice(&data) } else { data };
+                    stream.send_data(data, false)?;
                     self.is_mid_message = true;
                 }
             }
@@ -493,10 +500,15 @@ impl<'a> Responder<'a> {
 
     /// Aborts the call.
     pub(crate) fn reset(mut self) {
+        self.reset_because(Reason::CANCEL);
+    }
+
+    /// Only the first reset of a call reaches the client.
+    pub(super) fn reset_because(&mut self, reason: Reason) {
         self.reclaim_stream();
         match &mut self.stream {
-            Some(stream) => stream.send_reset(Reason::CANCEL),
-            None => self.response.send_reset(Reason::CANCEL),
+            Some(stream) => stream.send_reset(reason),
+            None => self.response.send_reset(reason),
         }
     }
 }

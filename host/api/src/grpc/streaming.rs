@@ -23,9 +23,10 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use h2::RecvStream;
+use h2::{Reason, RecvStream};
 use instar_env::tunable;
 use instar_metrics::Call;
 use prost::Message;
@@ -301,6 +302,33 @@ impl<'r, 'c> Responses<'r, 'c> {
     pub(crate) async fn send(&mut self, frame: Frame) -> Result<(), Disconnected> {
         self.push(frame);
         if self.has_room() { Ok(()) } else { self.drive().await }
+    }
+
+    /// Sends all of a large message. Calls `should_end` after each `LARGE_SEND_CHECK`, with the time for which the
+    /// client has taken nothing. If it returns true, the call is aborted with a code after which etcd's clients
+    /// resume their watches, and none of the message's memory stays in use.
+    pub(crate) async fn send_large(
+        &mut self,
+        frame: Frame,
+        mut should_end: impl FnMut(Duration) -> bool,
+    ) -> Result<(), Disconnected> {
+        self.responder.sends_copies = true;
+        self.push_later(frame);
+        let mut stalled = Duration::ZERO;
+        loop {
+            let before = self.queued_bytes;
+            let sending = poll_fn(|cx| self.poll_queue(cx));
+            if let Ok(sent) = timeout(limits::LARGE_SEND_CHECK, sending).await {
+                self.responder.sends_copies = false;
+                return sent;
+            }
+            let has_read = self.queued_bytes < before;
+            stalled = if has_read { Duration::ZERO } else { stalled + limits::LARGE_SEND_CHECK };
+            if should_end(stalled) {
+                self.responder.reset_because(Reason::INTERNAL_ERROR);
+                return Err(Disconnected);
+            }
+        }
     }
 
     /// Sends all queued messages, with a timeout.

@@ -122,7 +122,15 @@ async fn serve_requests<C: WatchBackend + ProcedureBackend>(
         if !has_room {
             stream.set_unread(unread_bytes(responses));
         }
-        let sent = send_queued(service, &mut rights, stream, live, &mut previous_values, responses);
+        let sent = send_queued(
+            service,
+            caller,
+            &mut rights,
+            stream,
+            live,
+            &mut previous_values,
+            responses,
+        );
         let last_key = match sent.await? {
             Ok(last_key) => last_key,
             Err(status) => return Ok(Err(status)),
@@ -154,6 +162,7 @@ fn record_events<C: ProcedureBackend>(
 /// Sends the stream's messages while the client has room. Returns the key of the last event among them.
 async fn send_queued<C: WatchBackend + ProcedureBackend>(
     service: &Service<C>,
+    caller: Caller<'_>,
     rights: &mut WatcherRights<'_, C>,
     stream: &WatchStream<'_>,
     live: &LiveQueries<'_, C>,
@@ -206,7 +215,7 @@ async fn send_queued<C: WatchBackend + ProcedureBackend>(
                 continue;
             }
         };
-        let message = LargeMessage { service, stream, id, revision, prev_kv, fragment };
+        let message = LargeMessage { service, caller, stream, id, revision, prev_kv, fragment };
         // Boxed, because it is rare and would enlarge every stream's future.
         match Box::pin(message.send(source, rights, previous_values, responses)).await? {
             Ok(last) => last_key = last.or(last_key),

@@ -5,15 +5,15 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use tonic::Streaming;
+use tonic::{Code, Streaming};
 
-use super::store::Store;
-use crate::metrics::metric;
+use super::store::{LONG, Store};
 
 const KEY: &str = "/other";
 const CLIENTS: usize = 200;
+/// With their previous values, their events exceed the memory limit.
+const STALLED: usize = 100;
 const VALUE_BYTES: usize = 1_400_000;
-const SENT_EVENTS: &str = "etcd_debugging_mvcc_events_total";
 
 /// All clients write at once.
 pub async fn put_large_values(store: &Store) -> Result<()> {
@@ -27,47 +27,49 @@ pub async fn put_large_values(store: &Store) -> Result<()> {
     Ok(put.map(drop)?)
 }
 
-/// Each watcher stalls at another value, so that they share no memory. Once their clients read, every watcher gets
-/// each event from its start on, or ends as compacted.
+/// Each watcher stalls at another value, so that they share no memory. A watcher that reads still gets its events.
+/// So does each of the others once it reads again, if it resumes an aborted stream.
 pub async fn stall_watchers(store: &Store) -> Result<()> {
     let (client, value) = (store.client(), "v".repeat(VALUE_BYTES));
     let mut revisions = Vec::new();
-    for _ in 0..CLIENTS + 4 {
+    for _ in 0..STALLED + 4 {
         revisions.push(client.put(KEY, &value).await?.header.unwrap_or_default().revision);
     }
     let mut stalled = Vec::new();
-    for (number, revision) in revisions[..CLIENTS].iter().enumerate() {
-        stalled.push((*revision, watch(store, *revision, number % 2 == 0).await?));
+    for (number, revision) in revisions[..STALLED].iter().enumerate() {
+        stalled.push((*revision, watch(store, *revision, number % 4 > 0).await?));
     }
-    let address = &store.cluster.members[0].address;
-    tests::wait::until("no watcher can get another event", async || {
-        let sent = metric(address, SENT_EVENTS).await?;
-        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
-        Ok(metric(address, SENT_EVENTS).await? == sent)
-    })
-    .await
-    .or_else(|error| store.check("stalled watchers").and(Err(error)))?;
-    let read = try_join_all(stalled.into_iter().map(|(first, it)| read_four(first, it))).await;
-    store.check("stalled watchers that read again")?;
-    ensure!(read?.contains(&true), "every watcher has ended");
-    Ok(())
+    let read = async {
+        let last = revisions[STALLED];
+        read_four(store, last, watch(store, last, true).await?).await?;
+        try_join_all(stalled.into_iter().map(|(first, it)| read_four(store, first, it))).await
+    };
+    let read = tokio::time::timeout(LONG, read).await;
+    store.check("stalled watchers")?;
+    read?.map(drop)
 }
 
-/// Returns false if the watcher has ended for lack of memory.
-async fn read_four(first: i64, mut responses: Streaming<pb::WatchResponse>) -> Result<bool> {
+async fn read_four(
+    store: &Store,
+    first: i64,
+    mut responses: Streaming<pb::WatchResponse>,
+) -> Result<()> {
     let mut next = first;
     while next < first + 4 {
-        let response = responses.message().await?.context("the stream has ended")?;
-        if response.canceled {
-            ensure!(response.compact_revision == next + 1, "at {next}: {response:?}");
-            return Ok(false);
-        }
+        let response = match responses.message().await {
+            Err(status) if status.code() == Code::Internal => {
+                responses = watch(store, next, false).await?;
+                continue;
+            }
+            response => response?.context("the stream has ended")?,
+        };
+        ensure!(!response.canceled, "at {next}: {response:?}");
         for kv in response.events.into_iter().filter_map(|event| event.kv) {
             ensure!((kv.mod_revision, kv.value.len()) == (next, VALUE_BYTES), "at {next}");
             next += 1;
         }
     }
-    Ok(true)
+    Ok(())
 }
 
 /// On a connection of its own.

@@ -185,8 +185,19 @@ pub async fn delete_beside_watchers(
     store.check("a watcher that resumes on another key")
 }
 
-/// Only a watcher without fragments may end as compacted, and only if its response would be large.
+/// Resumes if the member aborts the stream, because a busy client has not read while others waited for memory.
 async fn watch(store: &Store, request: pb::WatchCreateRequest, events: usize) -> Result<()> {
+    let is_aborted = |status: &tonic::Status| status.code() == tonic::Code::Internal;
+    loop {
+        match watch_once(store, request.clone(), events).await {
+            Err(error) if error.downcast_ref().is_some_and(is_aborted) => {}
+            ended => return ended,
+        }
+    }
+}
+
+/// Only a watcher without fragments may end as compacted, and only if its response would be large.
+async fn watch_once(store: &Store, request: pb::WatchCreateRequest, events: usize) -> Result<()> {
     let create =
         pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(request.clone())) };
     let requests = stream::iter([create]).chain(stream::pending());

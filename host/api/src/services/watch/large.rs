@@ -5,7 +5,10 @@
 //! has asked for fragments. If one revision does not fit, the watcher ends as compacted: etcd's clients, and
 //! Kubernetes, then read the keys again.
 //!
-//! Invariant: a stream that waits for memory holds no event that storage has too.
+//! Invariants:
+//! - A stream that waits for memory holds no event that storage has too.
+//! - A client that does not read cannot keep memory that another response waits for: its stream is aborted. It
+//!   loses no event, because it resumes from its last revision.
 
 use std::sync::Arc;
 
@@ -14,7 +17,7 @@ use instar_apply::WatchEvent;
 use instar_metrics::metrics;
 use instar_node::scheduler::with_claim;
 use instar_node::watch::{StoredEvents, StoredPart, WatchStream};
-use instar_runtime::{Claim, Shortage};
+use instar_runtime::{Claim, EVENTS_CLAIM_FREE_BYTES, Shortage};
 
 use super::rights::WatcherRights;
 use super::{Changes, EVENTS, FRAGMENT, PreviousValues, WATCH_ID, check_service, unread_bytes};
@@ -24,10 +27,13 @@ use crate::grpc::call::Disconnected;
 use crate::grpc::status::{Code, Status};
 use crate::grpc::streaming::Responses;
 use crate::grpc::wire::{Frame, ResponseHeader, number_bytes, put_number, put_prefix};
+use crate::identity::Caller;
 use crate::limits;
 
 const TOO_LARGE: &str = "instar: the events of one revision do not fit in this member's memory; read the \
                          keys again, and watch with fragments or without previous values";
+const NO_MEMORY: &str =
+    "instar: slow clients hold this member's memory for responses; read the keys again";
 
 /// The events that are still to be sent. A clone is a position in them.
 #[derive(Clone)]
@@ -75,8 +81,10 @@ impl Source {
 
 /// Why a response was not built.
 enum Stop {
-    /// There is no memory for the events of this revision.
+    /// The events of this revision do not fit in the claim.
     Short(i64),
+    /// Other responses have kept the memory that this revision needs.
+    NoMemory(i64),
     Compacted(i64),
     Failed(Status),
 }
@@ -152,6 +160,7 @@ impl Built {
 
 pub(super) struct LargeMessage<'a, C> {
     pub(super) service: &'a Service<C>,
+    pub(super) caller: Caller<'a>,
     pub(super) stream: &'a WatchStream<'a>,
     pub(super) id: i64,
     /// The revision to put in the response headers.
@@ -182,6 +191,10 @@ impl<C: WatchBackend> LargeMessage<'_, C> {
                     self.stream.end_as_compacted(self.id, revision.saturating_add(1), TOO_LARGE);
                     break;
                 }
+                Err(Stop::NoMemory(revision)) => {
+                    self.stream.end_as_compacted(self.id, revision.saturating_add(1), NO_MEMORY);
+                    break;
+                }
                 Err(Stop::Compacted(revision)) => {
                     self.stream.end_as_compacted(self.id, revision, "");
                     break;
@@ -200,10 +213,38 @@ impl<C: WatchBackend> LargeMessage<'_, C> {
             last_key = Some(last_event.key().to_vec());
             metrics().watches.events.inc_by(built.events);
             let header = self.service.header(self.revision as u64);
-            responses.send(built.into_frame(&header, claim)).await?;
+            self.send_frame(built.into_frame(&header, claim), responses).await?;
         }
         self.stream.set_unread(unread_bytes(responses));
         Ok(Ok(last_key))
+    }
+
+    async fn send_frame(
+        &self,
+        frame: Frame,
+        responses: &mut Responses<'_, '_>,
+    ) -> Result<(), Disconnected> {
+        if frame.bytes() <= EVENTS_CLAIM_FREE_BYTES {
+            return responses.send(frame).await;
+        }
+        let memory = self.service.backend.scheduler().response_memory();
+        let mut refusals = memory.refusals();
+        let should_end = |stalled| {
+            let is_wanted = std::mem::replace(&mut refusals, memory.refusals()) != refusals;
+            let should_end = is_wanted && stalled >= limits::WATCH_SEND_STALL;
+            if should_end {
+                tracing::warn!(
+                    remote = self.remote(),
+                    "aborted a watch stream whose client does not read, because other responses need its memory"
+                );
+            }
+            should_end
+        };
+        responses.send_large(frame, should_end).await
+    }
+
+    fn remote(&self) -> Option<String> {
+        self.caller.address().map(|address| address.to_string())
     }
 
     /// Waits while other responses hold the memory.
@@ -220,13 +261,18 @@ impl<C: WatchBackend> LargeMessage<'_, C> {
             start.release();
             *source = start.clone();
             if self.service.backend.scheduler().wait_for_memory(claim, shortage).await.is_err() {
-                let why =
-                    if shortage == Shortage::TooLarge { "is too large" } else { "finds no memory" };
+                let (why, stop) = match built {
+                    Err(Stop::Short(revision)) if shortage != Shortage::TooLarge => {
+                        ("finds no memory", Err(Stop::NoMemory(revision)))
+                    }
+                    other => ("is too large", other),
+                };
                 tracing::warn!(
                     revision = self.revision,
-                    "cancelled a watcher whose response {why}"
+                    remote = self.remote(),
+                    "cancelled a watcher whose response {why}; give this member more memory"
                 );
-                return built;
+                return stop;
             }
         }
     }
