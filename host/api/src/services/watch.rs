@@ -80,7 +80,7 @@ async fn serve_requests<C: WatchBackend + ProcedureBackend>(
     let mut progress_due = ticks(with_jitter(service.settings.grpc.watch_progress_notify_interval));
     let mut is_open = true;
     let mut wants_progress = false;
-    let mut previous_values = PreviousValues::default();
+    let mut lookups = PreviousValues::default();
     let mut recorded_bytes = 0;
     let mut rights = WatcherRights::new(&*service.backend, caller, stream);
     loop {
@@ -122,15 +122,7 @@ async fn serve_requests<C: WatchBackend + ProcedureBackend>(
         if !has_room {
             stream.set_unread(unread_bytes(responses));
         }
-        let sent = send_queued(
-            service,
-            caller,
-            &mut rights,
-            stream,
-            live,
-            &mut previous_values,
-            responses,
-        );
+        let sent = send_queued(service, caller, &mut rights, stream, live, &mut lookups, responses);
         let last_key = match sent.await? {
             Ok(last_key) => last_key,
             Err(status) => return Ok(Err(status)),
