@@ -7,6 +7,7 @@ use instar_metrics::metrics;
 use tokio::sync::{Notify, watch};
 
 use super::service::ServiceStatus;
+use super::wait_until;
 
 /// The current term, and whether this member acts as leader in it. An out-of-service member may be
 /// the Raft leader, but runs no leader tasks, so `leads` is false.
@@ -78,14 +79,7 @@ impl LeaderStatus {
 
     /// Waits until the last known leader satisfies `condition`.
     pub async fn wait_for(&self, condition: impl Fn(Option<u64>) -> bool) {
-        loop {
-            // Created before the check, so that a change in between is not missed.
-            let changed = self.changed.notified();
-            if condition(self.id()) {
-                return;
-            }
-            changed.await;
-        }
+        wait_until(&self.changed, || condition(self.id())).await;
     }
 
     /// Whether this member has led, or a leader has connected to it, since it started. Until then, the known

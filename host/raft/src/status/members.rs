@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use arc_swap::ArcSwap;
 use tokio::sync::Notify;
 
+use super::wait_until;
 use crate::membership::AppliedMembership;
 use crate::types::StoredMembership;
 
@@ -26,14 +27,7 @@ impl MembershipStatus {
 
     /// Waits until that membership satisfies `condition`.
     pub(crate) async fn wait_for(&self, condition: impl Fn(&StoredMembership) -> bool) {
-        loop {
-            // Created before the check, so that a change in between is not missed.
-            let changed = self.latest_changed.notified();
-            if condition(&self.latest()) {
-                return;
-            }
-            changed.await;
-        }
+        wait_until(&self.latest_changed, || condition(&self.latest())).await;
     }
 
     /// The membership as of the applied index.

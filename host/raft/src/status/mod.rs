@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
 use instar_storage::{DiskBudget, StorageError};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 pub use self::checkpoints::Checkpoints;
 pub use self::exit::{EvictionReason, ExitStatus};
@@ -32,6 +32,18 @@ use super::clock::ReplicatedClock;
 use super::disk_health::DiskHealth;
 use super::operator_choice::OperatorChoice;
 use super::quorum_clock::QuorumClock;
+
+/// Whoever changes what `condition` reads must call `notify_waiters` on `changed`.
+async fn wait_until(changed: &Notify, condition: impl Fn() -> bool) {
+    loop {
+        // Created before the check, so that a change in between is not missed.
+        let notified = changed.notified();
+        if condition() {
+            return;
+        }
+        notified.await;
+    }
+}
 
 /// All parts of the status. Its methods are those that involve more than one part.
 #[derive(Debug)]
