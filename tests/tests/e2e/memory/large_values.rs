@@ -2,14 +2,13 @@
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
-use futures_util::{StreamExt, stream};
 use proto::etcdserverpb as pb;
-use proto::etcdserverpb::watch_request::RequestUnion;
 use tonic::{Code, Streaming};
 
 use super::store::{LONG, Store};
 
-const KEY: &str = "/other";
+const SHARED_KEY: &str = "/other";
+const STALLED_KEY: &str = "/stalled";
 const CLIENTS: usize = 200;
 /// With their previous values, their events exceed the memory limit.
 const STALLED: usize = 100;
@@ -19,10 +18,12 @@ const VALUE_BYTES: usize = 1_400_000;
 pub async fn put_large_values(store: &Store) -> Result<()> {
     let mut unread = Vec::new();
     for number in 0..CLIENTS {
-        unread.push(watch(store, 0, number % 2 == 0).await?);
+        unread.push(store.watch(of_key(SHARED_KEY, 0, number % 2 == 0)).await?);
     }
     let value = "v".repeat(VALUE_BYTES);
-    let put = try_join_all((0..CLIENTS).map(async |_| store.client().put(KEY, &value).await)).await;
+    let put =
+        try_join_all((0..CLIENTS).map(async |_| store.client().put(SHARED_KEY, &value).await))
+            .await;
     store.check("large puts")?;
     Ok(put.map(drop)?)
 }
@@ -33,54 +34,44 @@ pub async fn stall_watchers(store: &Store) -> Result<()> {
     let (client, value) = (store.client(), "v".repeat(VALUE_BYTES));
     let mut revisions = Vec::new();
     for _ in 0..STALLED + 4 {
-        revisions.push(client.put(KEY, &value).await?.header.unwrap_or_default().revision);
+        revisions.push(client.put(STALLED_KEY, &value).await?.header.unwrap_or_default().revision);
     }
     let mut stalled = Vec::new();
-    for (number, revision) in revisions[..STALLED].iter().enumerate() {
-        stalled.push((*revision, watch(store, *revision, number % 4 > 0).await?));
+    for (number, four) in revisions.windows(4).take(STALLED).enumerate() {
+        stalled.push((four, store.watch(of_key(STALLED_KEY, four[0], number % 4 > 0)).await?));
     }
     let read = async {
-        let last = revisions[STALLED];
-        read_four(store, last, watch(store, last, true).await?).await?;
-        try_join_all(stalled.into_iter().map(|(first, it)| read_four(store, first, it))).await
+        let last = &revisions[STALLED..];
+        read_events(store, last, store.watch(of_key(STALLED_KEY, last[0], true)).await?).await?;
+        try_join_all(stalled.into_iter().map(|(four, it)| read_events(store, four, it))).await
     };
     let read = tokio::time::timeout(LONG, read).await;
     store.check("stalled watchers")?;
     read?.map(drop)
 }
 
-async fn read_four(
+async fn read_events(
     store: &Store,
-    first: i64,
+    mut revisions: &[i64],
     mut responses: Streaming<pb::WatchResponse>,
 ) -> Result<()> {
-    let mut next = first;
-    while next < first + 4 {
+    while let Some(&next) = revisions.first() {
         let response = match responses.message().await {
             Err(status) if status.code() == Code::Internal => {
-                responses = watch(store, next, false).await?;
+                responses = store.watch(of_key(STALLED_KEY, next, false)).await?;
                 continue;
             }
             response => response?.context("the stream has ended")?,
         };
         ensure!(!response.canceled, "at {next}: {response:?}");
         for kv in response.events.into_iter().filter_map(|event| event.kv) {
+            let Some(&next) = revisions.split_off_first() else { break };
             ensure!((kv.mod_revision, kv.value.len()) == (next, VALUE_BYTES), "at {next}");
-            next += 1;
         }
     }
     Ok(())
 }
 
-/// On a connection of its own.
-async fn watch(
-    store: &Store,
-    start_revision: i64,
-    prev_kv: bool,
-) -> Result<Streaming<pb::WatchResponse>> {
-    let create =
-        pb::WatchCreateRequest { key: KEY.into(), start_revision, prev_kv, ..Default::default() };
-    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let requests = stream::iter([create]).chain(stream::pending());
-    Ok(store.client().watch.watch(requests).await?.into_inner())
+fn of_key(key: &'static str, start_revision: i64, prev_kv: bool) -> pb::WatchCreateRequest {
+    pb::WatchCreateRequest { key: key.into(), start_revision, prev_kv, ..Default::default() }
 }

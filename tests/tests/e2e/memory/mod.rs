@@ -3,6 +3,7 @@
 //! The slow cases run each read (`reads`) and each write (`writes`) on stores of four shapes. With
 //! `INSTAR_SHOW_MEMORY=1` they print the member's peak for each.
 
+mod contention;
 mod large_values;
 mod limit;
 mod reads;
@@ -15,6 +16,10 @@ use tests::cluster::ClusterSpec;
 use tests::ctl::Ctl;
 use tests::needs_instar;
 
+pub use self::contention::{
+    go_client_resumes_an_aborted_watch, lists_puts_and_stalled_watchers_fit_together,
+    watcher_ends_as_compacted_if_an_unread_list_holds_the_memory,
+};
 use self::store::{LEASE, Shape, Store};
 use self::writes::Write;
 use crate::backups::components;
@@ -99,19 +104,11 @@ pub async fn large_values_are_served_or_refused_within_the_limit(
     let store = Store::filled(&ctx, Shape { keys: 250, ..LARGE_VALUES }).await?;
     store.ctl()?.fails("get /large/ --prefix", "the response would exceed 64 MiB").await?;
     store.ctl()?.fails("del /large/ --prefix --prev-kv", "nothing was changed").await?;
-    reads::run_lists_at_once(&store).await?;
+    reads::run_lists_at_once(&store, 30).await?;
     let delete =
         async |store: &Store| store.ctl()?.succeeds("del /large/ --prefix").await.map(drop);
     writes::delete_beside_watchers(&store, delete).await?;
     store.ctl()?.doctor_says("of its 268 MB of memory").await?;
-    Ok(Verdict::Passed)
-}
-
-pub async fn stalled_watchers_of_large_values_stay_within_the_limit(
-    ctx: TestContext,
-) -> Result<Verdict> {
-    needs_instar!(ctx, "etcd needs more memory");
-    large_values::stall_watchers(&Store::empty(&ctx, LARGE_VALUES).await?).await?;
     Ok(Verdict::Passed)
 }
 
@@ -152,7 +149,7 @@ async fn run_everything(ctx: &TestContext, shape: Shape) -> Result<Verdict> {
     let filled = ctx.directory.join("filled");
     store.restart(async |data| copy_directory(data, &filled).await).await?;
     std::fs::copy(components(ctx)?.join("kv-1.1.0.wasm"), ctx.directory.join("machine.wasm"))?;
-    reads::run_lists_at_once(&store).await?;
+    reads::run_lists_at_once(&store, 30).await?;
     reads::run_transactions(&store).await?;
     reads::run_gateway(&store).await?;
     reads::run_commands(&store).await?;

@@ -54,9 +54,9 @@ pub async fn run_commands(store: &Store) -> Result<()> {
 }
 
 /// Each list fits in the member's memory for responses, and all together do not. None may fail.
-pub async fn run_lists_at_once(store: &Store) -> Result<()> {
-    let limit =
-        ((30 << 20) / (store.shape.key_bytes + store.shape.value_bytes + 30)).min(store.shape.keys);
+pub async fn run_lists_at_once(store: &Store, megabytes: usize) -> Result<()> {
+    let limit = ((megabytes << 20) / (store.shape.key_bytes + store.shape.value_bytes + 30))
+        .min(store.shape.keys);
     let list = async |client: tests::client::Client| {
         let listed =
             client.range(pb::RangeRequest { limit: limit as i64, ..prefix(PREFIX) }).await?;

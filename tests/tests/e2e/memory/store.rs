@@ -7,11 +7,13 @@ use anyhow::{Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::watch_request::RequestUnion;
 use tests::case::TestContext;
 use tests::client::{Client, prefix};
 use tests::cluster::{Cluster, ClusterSpec};
 use tests::ctl::Ctl;
 use tests::wait::Wait;
+use tonic::Streaming;
 
 use super::limit::{LIMIT_BYTES, Limit};
 
@@ -92,12 +94,27 @@ impl Store {
         self.shape.put_all(&self.client()).await?;
         self.filled_at = self.count().await?.1;
         self.check("filling the store")?;
+        self.wait_for_rest().await
+    }
+
+    pub async fn wait_for_rest(&self) -> Result<()> {
         let is_at_rest = async || Ok(self.cluster.members[0].anonymous_bytes()? <= LIMIT_BYTES / 2);
         Wait::new("the member uses half of its limit").until(is_at_rest).await
     }
 
     pub fn client(&self) -> Client {
         self.cluster.client(0)
+    }
+
+    /// On a connection of its own.
+    pub async fn watch(
+        &self,
+        create: pb::WatchCreateRequest,
+    ) -> Result<Streaming<pb::WatchResponse>> {
+        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let requests = stream::iter([create]).chain(stream::pending());
+        let mut client = self.client().watch.max_decoding_message_size(usize::MAX);
+        Ok(client.watch(requests).await?.into_inner())
     }
 
     pub fn ctl(&self) -> Result<Ctl> {

@@ -4,9 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::{try_join, try_join_all};
-use futures_util::{StreamExt, stream};
 use proto::etcdserverpb as pb;
-use proto::etcdserverpb::watch_request::RequestUnion;
 use tests::client::prefix;
 
 use super::large_values::{put_large_values, stall_watchers};
@@ -198,11 +196,7 @@ async fn watch(store: &Store, request: pb::WatchCreateRequest, events: usize) ->
 
 /// Only a watcher without fragments may end as compacted, and only if its response would be large.
 async fn watch_once(store: &Store, request: pb::WatchCreateRequest, events: usize) -> Result<()> {
-    let create =
-        pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(request.clone())) };
-    let requests = stream::iter([create]).chain(stream::pending());
-    let mut client = store.client().watch.max_decoding_message_size(usize::MAX);
-    let mut responses = client.watch(requests).await?.into_inner();
+    let mut responses = store.watch(request.clone()).await?;
     let (mut received, mut last_key) = (0, bytes::Bytes::new());
     while received < events {
         let response = responses.message().await?.context("the stream has ended")?;
