@@ -15,6 +15,15 @@ pub const CLIENT_THREAD_ADDRESS_BYTES: u64 = 3 << 30;
 /// The same for open files. A thread has four, from the eighth that clients leave free.
 pub const CLIENT_THREAD_FILES: u64 = 64;
 
+// Limits of the memory that the allocator keeps.
+
+/// A member is short of memory once it uses more than its limit divided by this. The manual allows half at rest.
+pub const SHORT_MEMORY_DIVISOR: u64 = 3;
+/// The size from which freed buffers then go back to the operating system at once. Small requests free none.
+pub const RETURNED_BUFFER_KIB: i32 = 256;
+/// How often the member's memory use is read.
+pub const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
 // Limits of the log, the state and snapshots.
 
 /// How long a member that starts with a damaged state looks for a peer that can send one, before it

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use host::server;
+use host::startup::allocator;
 use host::takeover::rehearsal;
 use include_dir::{Dir, include_dir};
 use instar_api::{Build, ConsoleFile};
@@ -53,7 +54,9 @@ fn main() -> ExitCode {
     panics::install_hook(move || flusher.flush());
     logging::announce(&config);
     let build = Build { commit: COMMIT, console_files: files_in(&CONSOLE) };
-    let result = server::run(*config, build, instar_archive::open);
+    let result = allocator::follow_memory_limit(&config.caches)
+        .map_err(server::ServerError::from)
+        .and_then(|()| server::run(*config, build, instar_archive::open));
     if let Err(error) = &result {
         tracing::error!(error = %error, fatal = true, "server exited with an error");
     }

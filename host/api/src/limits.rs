@@ -103,7 +103,7 @@ pub const AUTH_ATTEMPTS: u32 = 1_000;
 pub const MESSAGE_RESERVE_DIVISOR: usize = 4;
 /// The bytes that may have arrived of messages which wait for that budget, as a multiple of the budget. Unlike
 /// a message that is being served, these bytes exist only once.
-pub const WAITING_MESSAGES_FACTOR: usize = 8;
+pub const WAITING_MESSAGES_FACTOR: usize = 4;
 /// A call's window stays so small that at least this many messages can wait. More than the initial window
 /// would only make a large request of a distant client faster.
 pub const MIN_WAITING_MESSAGES: usize = 256;

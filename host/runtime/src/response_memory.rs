@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - The claims never hold more than the total. Large claims leave a fifth of it to the others.
-//! - A watcher's client may never read. The watchers' smaller claims therefore take at most a fifth of the total.
+//! - A watcher's client may never read. The watchers' smaller claims therefore take at most 40 % of the total.
 //! - Nothing waits while it holds a part of what it needs: a response whose claim cannot grow is dropped, and is
 //!   built again once the claim has reserved more.
 //! - Only reads for clients have claims, so no replicated result depends on them.
@@ -76,11 +76,11 @@ impl ResponseMemory {
 
     /// Raises what a claim holds.
     fn grant(&self, kind: Kind, held: &mut usize, bytes: usize) -> bool {
-        let reserve = self.shared_bytes / 4;
+        let (reserve, for_events) = (self.shared_bytes / 4, self.shared_bytes / 2);
         let limit = self.shared_bytes + if self.is_large(bytes) { 0 } else { reserve };
         let mut used = self.used.lock();
         let after = self.changed(*used, kind, *held, bytes);
-        if after.bytes > limit || after.small_event_bytes > used.small_event_bytes.max(reserve) {
+        if after.bytes > limit || after.small_event_bytes > used.small_event_bytes.max(for_events) {
             used.refusals += 1;
             return false;
         }
@@ -246,7 +246,7 @@ mod tests {
         let memory = ResponseMemory::new(64 * MIB);
         let watch = || Some(memory.claim_for_events()).filter(|claim| claim.take(2 * MIB));
         let mut stalled = Vec::from_iter(std::iter::from_fn(watch));
-        assert_eq!(stalled.len(), 8);
+        assert_eq!(stalled.len(), 16);
         assert!(memory.claim().take(32 * MIB) && memory.claim_for_events().take(32 * MIB));
         assert!(memory.claim_for_events().take(EVENTS_CLAIM_FREE_BYTES));
         stalled.pop();

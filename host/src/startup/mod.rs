@@ -1,5 +1,6 @@
 //! The steps of a start that the server shares with the take-over.
 
+pub mod allocator;
 pub(crate) mod checks;
 mod error;
 pub(crate) mod process;

@@ -61,7 +61,7 @@ async fn windows_grow_for_large_requests_on_a_limited_number_of_connections() {
 /// The calls that wait for the budget hold more than the connection's window.
 #[tokio::test]
 async fn requests_that_wait_for_memory_do_not_block_their_connection() {
-    let running = start_with(Settings { large_messages_bytes: 4 << 20, ..SETTINGS });
+    let running = start_with(Settings { large_messages_bytes: 8 << 20, ..SETTINGS });
     let sender = connect(running.address).await;
     let put = async |_| exchange(&sender, grpc_request(PUT), &[frame(&put("k", 300_000))]).await;
     // Together they are within the limit for waiting requests.

@@ -22,7 +22,7 @@ use crate::raw;
 /// Each of these loads uses up its own part of the memory. The first puts fill the caches.
 pub async fn lists_puts_and_stalled_watchers_fit_together(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx, "etcd needs more memory");
-    let store = Store::filled(&ctx, Shape { keys: 440_000, ..MANY_KEYS }).await?;
+    let store = Store::filled(&ctx, Shape { keys: 340_000, ..MANY_KEYS }).await?;
     put_large_values(&store).await?;
     store.wait_for_rest().await?;
     let lists = async |megabytes, rounds| {

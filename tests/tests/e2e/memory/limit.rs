@@ -46,9 +46,10 @@ impl Limit {
 
     /// Fails if the member was killed. Otherwise it logs the peak since the last check.
     pub fn check(&self, what: &str) -> Result<()> {
-        let peak_mib = self.peak_bytes.swap(0, Relaxed) >> 20;
+        let peak_mib = self.peak_bytes.load(Relaxed) >> 20;
         let is_killed = self.watcher.as_ref().is_some_and(JoinHandle::is_finished);
         ensure!(!is_killed, "{what}: the member has ended, at {peak_mib} MiB");
+        self.peak_bytes.store(0, Relaxed);
         if std::env::var_os("INSTAR_SHOW_MEMORY").is_some() {
             println!("{peak_mib:>4} MiB  {what}");
         }
