@@ -68,8 +68,8 @@ let shownFor = "";
 function showPage() {
   leaving.abort();
   leaving = new AbortController();
-  shownFor = standing();
   const visit = { ...current(), signal: leaving.signal };
+  shownFor = standing(visit.path);
   shell.show(visit.path, (Object.hasOwn(PAGES, visit.path) ? PAGES[visit.path] : notFound)(visit));
 }
 
@@ -105,6 +105,6 @@ await sleep(IDENTIFY_MS);
 void poll(async () => {
   await identifyIfPossible();
   // Loading the page again would close a dialog, with what the user has typed.
-  if (standing() !== shownFor && !document.querySelector("dialog")) go();
+  if (standing(current().path) !== shownFor && !document.querySelector("dialog")) go();
   return IDENTIFY_MS;
 });

@@ -178,10 +178,13 @@ export async function electionAndLostQuorumAreShown(tab, cluster) {
     assert.doesNotMatch(await tab.dialog.innerText(), /may still have been applied/);
   }
 
+  const title = await tab.main.getByRole("heading", { level: 1 }).elementHandle();
   for (const member of [second, third]) member.start();
   await cluster.healthy();
-  if (cluster.hasAuth) await tab.signIn("root");
+  // The console learns only now who the user is. That must not discard the page.
+  await (cluster.hasAuth ? tab.signIn("root") : tab.sees("Authentication is off"));
   await tab.page.getByText("No quorum").waitFor({ state: "detached" });
+  assert.ok(await title?.evaluate((element) => element.isConnected));
 }
 
 /** @type {Flow} */

@@ -41,8 +41,12 @@ export async function unlessDenied(response) {
   }
 }
 
-/** What decides which pages and buttons the user gets. */
-export const standing = () => JSON.stringify([session.isAuthEnabled, session.roles]);
+/**
+ * What decides a page's content and buttons. A user who is not identified yet gets those of root.
+ * @param {string} path
+ */
+export const standing = (path) =>
+  JSON.stringify([session.isRoot || session.roles, path === "access" && session.isAuthEnabled]);
 
 export async function identify() {
   try {
