@@ -296,7 +296,7 @@ const CASES: &[Case] = &tests::cases![
     machines::missing_machine_stalls_the_member,
     machines::previous_wit_version_still_runs,
     machine_faults::invalid_machines_are_rejected: slow,
-    machine_faults::apply_fault_triggers_rollback: alone,
+    machine_faults::apply_fault_triggers_rollback: alone slow,
     machine_faults::query_fault_triggers_rollback: slow,
     machine_kills::upgrade_survives_faults_at_every_step: slow,
     machine_catch_up::activation_waits_for_partitioned_member: slow,

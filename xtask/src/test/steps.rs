@@ -134,7 +134,7 @@ pub const STEPS: &[Step] = &[
     step("sim-few", (Default, Spare), "a few simulated clusters", || {
         sim::run(&["--from", "1", "--seeds", "4"])
     }),
-    step("sim", (Ci, Spare), "more of them, and the seeds that once failed", || {
+    step("sim", (Full, Spare), "more of them, and the seeds that once failed", || {
         sim::run(&["--check", "--from", "5", "--seeds", "6"])
     }),
     step("e2e-slow", (Full, Alone), "the slow end-to-end tests", || {
