@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::{dist, e2e, setup};
@@ -82,13 +82,21 @@ fn check_size(engine: &str) -> Result<(), String> {
     }
 }
 
-/// Copies the shared libraries of a binary to the paths where it loads them from.
+/// Copies the loader and the shared libraries of a binary. The libraries go beside the C library, because the image
+/// has no `ld.so.cache` that names other directories.
 fn install_libraries(program: &Path, to: &Path) -> Result<(), String> {
     let listed = output("ldd", &[&program.to_string_lossy()])?;
-    for library in listed.split_whitespace().filter(|word| word.starts_with('/')) {
-        let copy = to.join(library.trim_start_matches('/'));
-        dist::create_dir(copy.parent().ok_or("a library path has no parent directory")?)?;
-        fs::copy(library, &copy).map_err(|error| format!("{library}: {error}"))?;
+    let files = Vec::from_iter(listed.lines().filter_map(|line| {
+        let mut words = line.split_whitespace().map(Path::new);
+        Some((words.clone().next()?, words.find(|word| word.is_absolute())?))
+    }));
+    let libc = files.iter().find(|(name, _)| name.ends_with("libc.so.6"));
+    let directory = libc.and_then(|(_, file)| file.parent()).ok_or("ldd lists no C library")?;
+    for (name, file) in &files {
+        // The loader's name is its whole path.
+        let copy = to.join(directory.join(name).iter().skip(1).collect::<PathBuf>());
+        dist::create_dir(copy.parent().unwrap_or(to))?;
+        fs::copy(file, &copy).map_err(setup::at(file))?;
     }
     Ok(())
 }
