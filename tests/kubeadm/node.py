@@ -39,6 +39,8 @@ KUBELET = {
     "cgroupsPerQOS": False,
     "enforceNodeAllocatable": ["none"],
     "oomScoreAdj": 0,
+    "crashLoopBackOff": {"maxContainerRestartPeriod": "20s"},
+    "failCgroupV1": False,
     "failSwapOn": False,
     "protectKernelDefaults": True,
     "localStorageCapacityIsolation": False,
@@ -74,7 +76,7 @@ def start_runtime() -> None:
         images.import_program(f"{REGISTRY}/{program}:{version()}", program)
 
 
-def cluster_configuration(etcd_tag: str) -> dict[str, object]:
+def cluster_configuration(etcd_tag: str, **etcd_settings: object) -> dict[str, object]:
     # On a busy host, these would exit whenever they renew their lease late.
     alone = {"extraArgs": [{"name": "leader-elect", "value": "false"}]}
     return {
@@ -82,7 +84,7 @@ def cluster_configuration(etcd_tag: str) -> dict[str, object]:
         "kind": "ClusterConfiguration",
         "kubernetesVersion": version(),
         "imageRepository": REGISTRY,
-        "etcd": {"local": {"imageRepository": REGISTRY, "imageTag": etcd_tag}},
+        "etcd": {"local": {"imageRepository": REGISTRY, "imageTag": etcd_tag, **etcd_settings}},
         "controllerManager": alone,
         "scheduler": alone,
     }
@@ -96,7 +98,7 @@ def init(etcd_tag: str) -> None:
         "localAPIEndpoint": {"advertiseAddress": NODE_IP},
         "nodeRegistration": {"name": NODE, "criSocket": SOCKET, "taints": []},
         "timeouts": {"controlPlaneComponentHealthCheck": "12m", "kubeletHealthCheck": "12m"},
-        "skipPhases": ["preflight", "addon", "bootstrap-token", "show-join-command"],
+        "skipPhases": ["preflight", "addon", "show-join-command"],
     }
     documents = map(json.dumps, [settings, cluster_configuration(etcd_tag), KUBELET])
     config = write("/run/kubeadm.yaml", "\n---\n".join(documents))

@@ -6,11 +6,10 @@ use std::process::Command;
 
 use crate::setup;
 use crate::skip::skip;
-use crate::{container, dist, go, released};
+use crate::{container, dist, go, kubernetes, released};
 
-const PACKAGES: [&str; 3] = ["kubernetes-server=1.34", "kubernetes-client=1.34", "coredns"];
 const DIRECTORY: &str = "tests/kubeadm";
-/// The etcd whose data Instar takes over: the series that this kubeadm installs.
+/// The etcd whose data Instar takes over.
 const ETCD_MODULE: &str = "tests/etcd-3.6";
 const ETCD_PACKAGE: &str = "go.etcd.io/etcd/server/v3";
 /// The exit status with which the test reports that this host cannot run it.
@@ -35,15 +34,16 @@ pub fn run(scenarios: &[String]) -> Result<(), String> {
         Ok(_) => {}
     }
     let programs = [
-        setup::conda_program("kubeadm", "kubeadm", &PACKAGES)?,
+        setup::conda_program("coredns", "coredns", &["coredns"])?,
         crate::manifests::helm()?,
         setup::seaweedfs()?,
     ];
     let Some(programs) = programs.into_iter().collect::<Option<Vec<PathBuf>>>() else {
-        return skip("install micromamba, to have kubeadm, Helm and SeaweedFS downloaded");
+        return skip("install micromamba, to have CoreDNS, Helm and SeaweedFS downloaded");
     };
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = programs.iter().filter_map(|program| program.parent().map(Path::to_owned));
+    let directories = [kubernetes::install()?].into_iter().chain(directories);
     let path = std::env::join_paths(directories.chain(std::env::split_paths(&path)));
     let work = setup::target_directory().join("kubeadm-test");
     gather(&work)?;

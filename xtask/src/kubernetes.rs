@@ -2,18 +2,14 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use crate::setup::{self, at};
 use crate::{e2e, go};
 
-/// The newest release that conda-forge has.
-const PACKAGES: [&str; 2] = ["kubernetes-server=1.34", "kubernetes-client=1.34"];
 const API_SERVER: &str = "kube-apiserver";
-/// They use the store only through the API server, so `--newest` does not build them.
-const CLIENTS: [&str; 3] = ["kube-controller-manager", "kube-scheduler", "kubectl"];
-/// The Go module that pins the version of `--newest`.
+/// The Go module that pins Kubernetes, and lists its programs as tools. conda-forge has no recent release.
 const MODULE: &str = "tests/kubernetes";
 /// It plays the kubelets of nodes that do not exist.
 const KWOK: &str = "sigs.k8s.io/kwok/cmd/kwok@v0.7.0";
@@ -26,27 +22,34 @@ const SUITES: [&str; 4] = [
     "sigs.k8s.io/controller-runtime/pkg/envtest",
 ];
 
-/// Installs Kubernetes if needed and runs the test. `--install` only installs it, and `--newest`
-/// builds the API server from source.
+/// Builds Kubernetes if needed and runs the test. `--install` only builds it.
 pub fn run(options: &[String]) -> Result<(), String> {
-    if let Some(other) = options.iter().find(|it| *it != "--install" && *it != "--newest") {
-        return Err(format!("the options are --install and --newest, not {other:?}"));
+    match options {
+        [] if !go::is_installed()? => Ok(()),
+        // The variable also selects the cases.
+        [] => setup::run(e2e::on_test_build()?.env("INSTAR_KUBERNETES", install()?)),
+        [option] if option == "--install" => install().map(drop),
+        _ => Err(format!("the only option is --install, not {options:?}")),
     }
-    let has = |name: &str| options.iter().any(|option| option == name);
-    let mut programs = install()?;
-    if has("--newest") {
-        programs = build_newest(&programs)?;
-    }
-    if has("--install") { Ok(()) } else { test(&programs) }
 }
 
-/// Returns the directory with Kubernetes' programs.
-fn install() -> Result<PathBuf, String> {
-    let mut programs = setup::conda_program(API_SERVER, "kubernetes", &PACKAGES)?.ok_or(
-        format!("{API_SERVER} not found; install it, or micromamba to have it downloaded"),
-    )?;
-    programs.pop();
-    Ok(programs)
+/// Builds Kubernetes' programs unless they are current, and returns their directory.
+pub fn install() -> Result<PathBuf, String> {
+    let directory = setup::target_directory().join("kubernetes-programs");
+    fs::create_dir_all(&directory).map_err(at(&directory))?;
+    let go = || {
+        let mut go = Command::new("go");
+        go.current_dir(setup::workspace().join(MODULE)).env("CGO_ENABLED", "0");
+        go
+    };
+    let version = setup::output(go().args(["list", "-m", "-f={{.Version}}", "k8s.io/kubernetes"]))?;
+    eprintln!("building Kubernetes {version}; the first build takes 14 minutes of CPU time");
+    let mut build = go();
+    // The tests measure no speed of Kubernetes, and the build is shorter without optimisation.
+    build.args(["build", "-buildvcs=false", "-gcflags=all=-N -l -dwarf=false"]);
+    let stamp = |package| format!("-X k8s.io/{package}/version.gitVersion={version}");
+    build.arg(format!("-ldflags=-s -w {} {}", stamp("component-base"), stamp("client-go/pkg")));
+    setup::run(build.arg("-o").arg(&directory).arg("tool")).map(|()| directory)
 }
 
 /// Runs the storage tests of the API server and those of controller-runtime's envtest on Instar.
@@ -90,35 +93,4 @@ pub fn soak(options: &[String]) -> Result<(), String> {
         )?;
     }
     Ok(())
-}
-
-fn test(programs: &Path) -> Result<(), String> {
-    // The variable also selects the cases.
-    setup::run(e2e::on_test_build()?.env("INSTAR_KUBERNETES", programs))
-}
-
-/// Returns a directory with the newest API server, and links to the other installed programs.
-fn build_newest(installed: &Path) -> Result<PathBuf, String> {
-    let directory = setup::target_directory().join("kubernetes-newest");
-    fs::create_dir_all(&directory).map_err(at(&directory))?;
-    for program in CLIENTS {
-        let link = directory.join(program);
-        if link.is_symlink() {
-            fs::remove_file(&link).map_err(at(&link))?;
-        }
-        symlink(installed.join(program), &link).map_err(at(&link))?;
-    }
-    let go = || {
-        let mut go = Command::new("go");
-        go.current_dir(setup::workspace().join(MODULE)).env("CGO_ENABLED", "0");
-        go
-    };
-    let version = setup::output(go().args(["list", "-m", "-f={{.Version}}", "k8s.io/kubernetes"]))?;
-    eprintln!("building {API_SERVER} {version}; the first build takes 14 minutes of CPU time");
-    let mut build = go();
-    // The test measures no speed, and the build is shorter without optimisation.
-    build.args(["build", "-gcflags=all=-N -l -dwarf=false"]);
-    build.arg(format!("-ldflags=-s -w -X k8s.io/component-base/version.gitVersion={version}"));
-    build.arg("-o").arg(&directory).arg(format!("k8s.io/kubernetes/cmd/{API_SERVER}"));
-    setup::run(&mut build).map(|()| directory)
 }

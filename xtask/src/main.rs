@@ -60,8 +60,7 @@ usage: cargo xtask COMMAND [ARGUMENTS]
   machines          write this tree's state machines to target/machines
   container         build the image and run the tutorial on compose/compose.yaml (Docker or
                     Podman); --quick uses the release build instead of static binaries
-  kubernetes        run the Kubernetes 1.34 control plane on three members; installs it if needed;
-                    --newest builds the API server of Kubernetes 1.37 and uses it instead
+  kubernetes        run a Kubernetes control plane on three members; builds Kubernetes if needed
   kubeadm [NAMES]   run Instar as kubeadm's etcd, and the Helm chart, on a real node in namespaces of
                     its own; needs root; NAMES select scenarios
   soak [MINUTES]    run a control plane with 200 simulated nodes on Instar, then on etcd, for 30

@@ -53,7 +53,7 @@ pub async fn control_plane_moves_to_instar_and_back(ctx: TestContext) -> Result<
     plane.add_nodes().await?;
     plane.kubectl("create deployment web --image=none --replicas=0").await?;
 
-    let rehearsal = rehearse(&ctx, &cluster.members[0], "--for=15s")?;
+    let rehearsal = rehearse(&ctx, &cluster.members[0], "--for=15s --allow-certificate-users")?;
     ctx.note(tokio::try_join!(rehearsal.succeeds(&[""; 0]), plane.scale(10))?.0);
 
     replace_and_forward(&mut cluster.members[0]).await?;
