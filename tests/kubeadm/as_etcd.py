@@ -65,7 +65,7 @@ def upgrade(tag: str) -> None:
 
 
 def fail_take_over() -> None:
-    """Instar converts the data, but serves where nobody looks. kubeadm then starts etcd again.
+    """Instar converts the data, but listens on the wrong port. kubeadm then starts etcd again.
 
     etcd refuses the converted directory, so kubeadm replaces `member` with its earlier copy.
     """

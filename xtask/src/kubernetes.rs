@@ -25,7 +25,6 @@ const SUITES: [&str; 4] = [
 /// Builds Kubernetes if needed and runs the test. `--install` only builds it.
 pub fn run(options: &[String]) -> Result<(), String> {
     match options {
-        [] if !go::is_installed()? => Ok(()),
         // The variable also selects the cases.
         [] => setup::run(e2e::on_test_build()?.env("INSTAR_KUBERNETES", install()?)),
         [option] if option == "--install" => install().map(drop),

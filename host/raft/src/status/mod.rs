@@ -33,7 +33,7 @@ use super::disk_health::DiskHealth;
 use super::operator_choice::OperatorChoice;
 use super::quorum_clock::QuorumClock;
 
-/// Whoever changes what `condition` reads must call `notify_waiters` on `changed`.
+/// Checks `condition` again after each call of `notify_waiters` on `changed`.
 async fn wait_until(changed: &Notify, condition: impl Fn() -> bool) {
     loop {
         // Created before the check, so that a change in between is not missed.
