@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use instar_config::Url;
@@ -61,11 +61,10 @@ pub async fn watch_quorum(peers: Arc<Peers>, can_rejoin: bool, advertised: Vec<S
     let mut ticks = tokio::time::interval(peers.election_timeout());
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut misses = 0;
-    let time_for_leader =
-        peers.election_timeout() * TIMEOUTS_FOR_LEADER + limits::SLOW_PEER_ALLOWANCE;
-    // Since when there has been a quorum, but no leader.
-    let mut unreached_since = Instant::now();
-    let mut had_leader = false;
+    let time_for_leader = peers.election_timeout() * TIMEOUTS_FOR_LEADER;
+    // For how long there has been a quorum, but no leader. This counts ticks instead of reading a clock, so
+    // that a process which was frozen does not blame the leader.
+    let mut unreached_for: Option<Duration> = None;
     loop {
         ticks.tick().await;
         let has_leader = status.leader.id_within(peers.election_timeout() * 2).is_some();
@@ -82,22 +81,16 @@ pub async fn watch_quorum(peers: Arc<Peers>, can_rejoin: bool, advertised: Vec<S
         {
             *advice = MOVED_ADVICE;
         }
-        // The wait begins when the leader is first missed. The time since the last tick does not count, because
-        // this process may have been frozen.
-        if std::mem::replace(&mut had_leader, has_leader)
-            || has_leader
-            || verdict != Verdict::HasQuorum
-        {
-            unreached_since = Instant::now();
-        } else if unreached_since.elapsed() >= time_for_leader {
+        unreached_for = (!has_leader && verdict == Verdict::HasQuorum)
+            .then(|| unreached_for.map_or(Duration::ZERO, |time| time + ticks.period()));
+        if unreached_for >= Some(time_for_leader + limits::SLOW_PEER_ALLOWANCE) {
             if let Some(own) = membership.get_node(&peers.own_id()) {
                 verdict = Verdict::Waits(unreached(&own.attributes().peer_urls));
             } else if can_rejoin && membership.nodes().next().is_none() {
                 return status.exit.set_evicted(EvictionReason::NeverJoined);
             }
         }
-        let has_waited =
-            unreached_since.elapsed() >= peers.election_timeout() * TIMEOUTS_FOR_LEADER;
+        let has_waited = unreached_for >= Some(time_for_leader);
         status
             .service
             .set_unreached(has_waited && others_serve(&peers, membership.membership()).await);
