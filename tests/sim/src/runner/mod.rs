@@ -60,7 +60,7 @@ pub struct Options {
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "3",
           value_parser = clap::value_parser!(u64).range(1..), conflicts_with_all = ["seconds", "check"])]
     bugs: Option<u64>,
-    /// First run the seeds that once failed, and check that replays are exact (CI's form)
+    /// First run the seeds that once failed, and check that replays are exact
     #[arg(long)]
     check: bool,
     /// Where compiled components are kept
