@@ -221,3 +221,34 @@ pub async fn fetch_members(
     };
     response.await.map_err(|error| FetchError(url.clone(), error))
 }
+
+#[cfg(test)]
+mod tests {
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use hyper_util::server::conn::auto;
+    use hyper_util::service::TowerToHyperService;
+    use tokio::net::TcpListener;
+    use tonic::service::Routes;
+
+    use super::*;
+
+    /// A member that is taking over from etcd responds like this.
+    #[tokio::test]
+    async fn member_without_the_peer_service_is_not_too_old() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let urls = [Url::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap()];
+        let connector = PeerConnector::new(&Default::default(), None, Duration::from_secs(30));
+        let connector = Arc::new(connector.unwrap());
+        let serve = async {
+            let socket = TokioIo::new(listener.accept().await.unwrap().0);
+            let service = TowerToHyperService::new(Routes::default());
+            let server = auto::Builder::new(TokioExecutor::new());
+            server.serve_connection(socket, service).await.unwrap();
+            std::future::pending().await
+        };
+        tokio::select! {
+            is_too_old = is_too_old(&connector, &urls, pb::Identity::default()) => assert!(!is_too_old),
+            () = serve => {}
+        }
+    }
+}

@@ -505,14 +505,19 @@ impl Peers {
     }
 }
 
-/// The first release lacks the request, and so reports nothing.
+/// The first release lacks the request, and so reports nothing. A member that is still taking over from etcd
+/// lacks all requests between peers, which says nothing about its release.
 pub(crate) async fn describe(
     mut client: PeerClient<Channel>,
     identity: pb::Identity,
 ) -> Result<pb::DescribeResponse, PeerError> {
-    match client.describe(pb::DescribeRequest { identity: Some(identity) }).await {
+    let identity = Some(identity);
+    match client.describe(pb::DescribeRequest { identity: identity.clone() }).await {
         Ok(response) => Ok(response.into_inner()),
-        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(Default::default()),
+        Err(status) if status.code() == tonic::Code::Unimplemented => {
+            client.digests(pb::DigestsRequest { identity, indices: Vec::new() }).await?;
+            Ok(Default::default())
+        }
         Err(status) => Err(status.into()),
     }
 }
