@@ -71,6 +71,11 @@ impl Delivery {
         self.sent = self.sent.max(index);
     }
 
+    /// The follower has responded, and will acknowledge nothing of what it has been sent.
+    pub fn note_rejected(&mut self) {
+        self.sent = 0;
+    }
+
     pub fn begin_dial(&mut self) {
         self.dial = match self.dial {
             Dial::Succeeded | Dial::Running => Dial::Running,
@@ -196,6 +201,23 @@ mod tests {
         ];
         for (name, edit) in harmless {
             assert_eq!(redials(&mut Delivery::default(), edit), [0; 0], "{name}");
+        }
+    }
+
+    #[test]
+    fn rejected_entries_are_not_waited_for() {
+        let (mut delivery, start) = (Delivery::default(), Instant::now());
+        delivery.note_sent(100);
+        delivery.note_rejected();
+        for number in 0..=300 {
+            let sample = Sample {
+                sent_at: start + BEAT * number,
+                round_trip: Duration::ZERO,
+                acknowledged: 0,
+                follower_acknowledged: 0,
+                read_bytes: Some(0),
+            };
+            assert!(!delivery.observe(sample, T));
         }
     }
 

@@ -126,7 +126,7 @@ impl Connection {
         let mut client = client.inspect_err(|_| failures.inc())?;
         let responses = client.append(requests).await.map_err(PeerError::from);
         let responses = responses.inspect_err(|_| failures.inc())?.into_inner();
-        let flushes = self.flushes.clone();
+        let (flushes, state) = (self.flushes.clone(), self.state.clone());
         Ok(Box::pin(responses.map(move |response| {
             let response = response.inspect_err(|_| failures.inc()).map_err(PeerError::from)?;
             received_bytes.inc_by(response.encoded_len() as u64);
@@ -134,6 +134,8 @@ impl Connection {
             if let Ok(matching) = result {
                 flushes.acknowledged(matching);
                 lazy.acknowledged(matching);
+            } else {
+                state.delivery().note_rejected();
             }
             Ok(result)
         })))

@@ -207,8 +207,9 @@ impl Connection {
 
     /// Redials the connection for entries if it makes no progress.
     fn check_delivery(&self, response: &pb::AppendResponse, sent_at: Instant, acknowledged: u64) {
-        let gets_snapshot =
-            self.state.needs_snapshot() || self.state.snapshot().is_some_and(|it| it.is_in_flight);
+        // Until a follower's first acknowledgement, a new leader does not know whether it needs a snapshot.
+        let gets_snapshot = self.state.needs_snapshot() && acknowledged > 0
+            || self.state.snapshot().is_some_and(|it| it.is_in_flight);
         if gets_snapshot || response.serving() == ServingState::DiskFull {
             return self.state.delivery().reset();
         }
