@@ -2,7 +2,8 @@
 //! the write. Checks that the last of them saves it, raises only LOST_WRITES, and serves again.
 //!
 //! If the old copies elect their leader in the term of that write, the last voter can still win an election. The
-//! cluster then loses their later write instead, and they must save that one.
+//! cluster then loses their later write instead, and they must save that one. If they elect the same leader too, Raft
+//! cannot tell the two writes apart. The members' digests then raise CORRUPT, and disarming it saves the write.
 
 use std::fs;
 use std::path::PathBuf;
@@ -39,6 +40,7 @@ pub async fn run(actor: &mut Actor) -> Result<()> {
         |hosts: &[usize]| Vec::from_iter(hosts.iter().map(|it| (*it, member(*it).take_down())));
     let mut stopped = take_down(&without(&hosts(), quorum));
     actor.retry_on(&[holder], "write", async |client: Client| client.put(KEY, "").await).await?;
+    let leadership = world().last_leadership.borrow().clone();
     sleep(SYNC_TIME).await;
     announce("start old copies", copied);
     let holders_flags = member(holder).take_down();
@@ -48,6 +50,8 @@ pub async fn run(actor: &mut Actor) -> Result<()> {
     actor
         .retry_on(copied, "write later", async |client: Client| client.put(LATER_KEY, "").await)
         .await?;
+    let may_diverge = leadership == *world().last_leadership.borrow();
+    world().may_diverge.set(may_diverge);
     member(holder).deploy(holders_flags);
 
     let alarms = async |client: Client| {
@@ -58,7 +62,26 @@ pub async fn run(actor: &mut Actor) -> Result<()> {
     // Several members may have to save a write.
     sleep(SYNC_TIME).await;
     let alarms = actor.retry_on(copied, "list the alarms", alarms).await?;
-    ensure!(alarms.iter().all(|it| it.alarm == AlarmKind::LostWrites.number()), "{alarms:?}");
+    let is_expected = |it: &pb::AlarmMember| {
+        it.alarm == AlarmKind::LostWrites.number()
+            || may_diverge && it.alarm == AlarmKind::Corrupt.number()
+    };
+    ensure!(alarms.iter().all(is_expected), "{alarms:?}");
+    for alarm in alarms {
+        let action = pb::alarm_request::AlarmAction::Deactivate.into();
+        let request = pb::AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm };
+        actor
+            .retry("disarm", async |mut client: Client| client.maintenance.alarm(request).await)
+            .await?;
+    }
+    repair::wait_for_reads(actor, &hosts()).await?;
+    world().may_diverge.set(false);
+    world().count("work: save a lost write", 1);
+    check_saved(actor, holder).await
+}
+
+/// The write that the cluster has lost is in a backup.
+async fn check_saved(actor: &mut Actor, holder: usize) -> Result<()> {
     let read = async |client: Client| client.get(KEY).await;
     if actor.retry("read the first write", read).await?.kvs.is_empty() {
         ensure!(has_saved(holder, KEY)?, "no backup has the write");
@@ -69,15 +92,7 @@ pub async fn run(actor: &mut Actor) -> Result<()> {
             "no backup has the later write"
         );
     }
-    for alarm in alarms {
-        let action = pb::alarm_request::AlarmAction::Deactivate.into();
-        let request = pb::AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm };
-        actor
-            .retry("disarm", async |mut client: Client| client.maintenance.alarm(request).await)
-            .await?;
-    }
-    world().count("work: save a lost write", 1);
-    repair::wait_for_reads(actor, &hosts()).await
+    Ok(())
 }
 
 /// Whether a member has saved a state that contains `key`.

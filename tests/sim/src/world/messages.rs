@@ -1,11 +1,14 @@
 //! The server's log messages that the simulator acts on. A source rule checks that each exists.
 
 /// Parts of the server's messages about faults that only a bug can cause here.
-pub const SYMPTOMS: [&str; 3] = ["state differs from", "states differ", "member stalled"];
+pub const SYMPTOMS: [&str; 1] = ["member stalled"];
+/// The same for members that have applied different entries, which an operator's mistake can cause too.
+pub const DIVERGENCE: [&str; 2] = ["state differs from", "states differ"];
+pub const LEADER_CHANGED: &str = "leader or term changed";
 /// Parts of the messages with which a member begins something that a fault can interrupt.
 pub const TRANSITIONS: [&str; 9] = [
     "a snapshot",
-    "leader or term changed",
+    LEADER_CHANGED,
     TRANSFER,
     LOG_OPENED,
     "stop signal",

@@ -88,6 +88,10 @@ pub struct World {
     pub last_disturbance: Cell<Duration>,
     /// How often a leader has reported that it has given a member its vote.
     pub new_voters: Cell<u32>,
+    /// The log line with which a member last began to lead. It names that member and the term.
+    pub last_leadership: RefCell<String>,
+    /// Whether the operator has made one leader write two different entries in one term and at one index.
+    pub may_diverge: Cell<bool>,
     /// Notified when so many processes have started that the faults must end.
     pub too_many_starts: Notify,
     starts: Cell<u32>,
@@ -113,6 +117,8 @@ impl World {
             reached: RefCell::default(),
             counts: RefCell::default(),
             new_voters: Cell::default(),
+            last_leadership: RefCell::default(),
+            may_diverge: Cell::default(),
             too_many_starts: Notify::new(),
             starts: Cell::default(),
             bug,

@@ -15,8 +15,8 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::messages::{
-    DAMAGE, LOG_OPENED, NEW_VOTER, SHUTDOWN_TIMEOUT, SYMPTOMS, TRANSFER, TRANSITIONS,
-    UNRECOGNISED_DATA,
+    DAMAGE, DIVERGENCE, LEADER_CHANGED, LOG_OPENED, NEW_VOTER, SHUTDOWN_TIMEOUT, SYMPTOMS,
+    TRANSFER, TRANSITIONS, UNRECOGNISED_DATA,
 };
 use super::{Death, HOST_NAMES, Member, WORLD, libc_calls, world};
 
@@ -140,6 +140,9 @@ impl Subscriber for Logs {
         if let Some(member) = member.filter(|_| line.0.contains(UNRECOGNISED_DATA)) {
             member.note_unrecognised_data();
         }
+        if line.0.contains(LEADER_CHANGED) && line.0.ends_with("leads=true") {
+            world.last_leadership.replace(line.0.clone());
+        }
         if line.0.contains(NEW_VOTER) {
             world.new_voters.update(|count| count + 1);
         }
@@ -148,6 +151,7 @@ impl Subscriber for Logs {
         }
         if let Some(member) = member.filter(|_| *metadata.level() == Level::ERROR)
             && (SYMPTOMS.iter().any(|symptom| line.0.contains(symptom))
+                || DIVERGENCE.iter().any(|it| line.0.contains(it)) && !world.may_diverge.get()
                 || line.0.contains(DAMAGE) && !member.may_be_damaged.get())
         {
             world.violate(format_args!("{} logged {}", member.name(), line.0));
