@@ -44,7 +44,7 @@ pub async fn etcd_3_4_is_migrated(ctx: TestContext) -> Result<Verdict> {
     resume(&old, &new)?.succeeds(&[""; 0]).await?;
     client.compact(revision(&client).await?).await?;
     client.add_user(ALICE.0, ALICE.1).await?;
-    let printed = resume(&old, &new)?.succeeds(&[""; 0]).await?;
+    let printed = resume(&old, &new)?.succeeds("--follow-auth=false").await?;
     ensure!(printed.contains(SWITCH) && printed.contains(USERS_CHANGED), "{printed}");
     Content::of(&new.client(0), 0).await?.must_equal(&Content::of(&client, 0).await?)?;
 

@@ -220,7 +220,7 @@ async fn check_reports(scene: &Scene, state: ServingState) -> Result<()> {
     ensure!(status[0]["Status"]["errors"].is_null() == serves, "{status}");
 
     let through = &scene.cluster.members[scene.leader];
-    let doctor = ctl.at(&through.address).run("doctor").await?.stdout;
+    let doctor = ctl.at(&through.address).run("doctor --production=false").await?.stdout;
     let names_member = |line: &str| line.starts_with("MEND") && line.contains(&member.name);
     ensure!(doctor.lines().any(names_member) != serves, "{doctor}");
     let listed = through.client().cluster_status().await?.members;

@@ -200,6 +200,8 @@ async fn values_of_the_first_release_are_packed(ctx: TestContext) -> Result<Verd
     state_file::write_until_shrunk(member, old_bytes + payload_bytes * 115 / 100).await?;
     member.kill();
     member.start().await?;
+    fixture::log_in(&mut cluster).await?;
+    let member = &cluster.members[0];
     state_file::must_hold(&member.client(), "more/", 700, state_file::random).await?;
     state_file::must_hold(&member.client(), LARGE, LARGE_VALUES, state_file::repeated).await?;
     Ok(Verdict::Passed)
