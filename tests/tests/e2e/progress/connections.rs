@@ -42,6 +42,32 @@ pub async fn lost_connection_for_entries_is_replaced(ctx: TestContext) -> Result
     Ok(Verdict::Passed)
 }
 
+/// The new leader has purged its first entries, and does not know yet which ones the follower has.
+pub async fn new_leader_replaces_a_lost_connection(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let spec = spec(&ctx, ctx.subject, 3).flag("snapshot-count", 100);
+    let cluster = spec.flag("snapshot-catchup-entries", 100).start().await?;
+    let [leader, follower, third] = roles(&cluster).await?;
+    let (client, member) = (cluster.client(leader), &cluster.members[leader]);
+    until("the leader has purged its log", async || {
+        try_join_all((0..100).map(|_| client.put("key", "before"))).await?;
+        Ok(metric(&member.address, "instar_log_first_index").await? > 1.0)
+    })
+    .await?;
+    client.put("large", &random_text(500_000)).await?;
+    cluster.wait_equal().await?;
+    let connections = cluster.peer_connections(leader, follower)?;
+    let carrier = connections.iter().max_by_key(|it| it.bytes).context("no connection")?;
+
+    client.move_leader(cluster.id(leader, third).await?).await?;
+    cluster.drop_packets(&Packets::of(carrier, Direction::Both))?;
+    cluster.client(third).move_leader(cluster.id(third, leader).await?).await?;
+    let behind = cluster.client(follower);
+    cluster.members[follower].retry_until_ok(async || behind.put("key", "after").await).await?;
+    ensure!(member.log().contains(REDIALS), "another timer has ended the pause");
+    Ok(Verdict::Passed)
+}
+
 pub async fn each_lost_connection_is_replaced(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     needs_etcd!();

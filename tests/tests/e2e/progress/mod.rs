@@ -33,7 +33,7 @@ use self::clients::{
 use self::connections::{
     dead_host_loses_its_watchers, doctor_names_a_closed_peer_port,
     each_lost_connection_is_replaced, leader_that_cannot_commit_lets_another_lead,
-    lost_connection_for_entries_is_replaced,
+    lost_connection_for_entries_is_replaced, new_leader_replaces_a_lost_connection,
 };
 use self::harness::faults_hit_only_their_packets;
 use self::states::{
@@ -47,6 +47,7 @@ use crate::progress;
 pub const CASES: &[Case] = &on_hosts(tests::cases![
     progress::faults_hit_only_their_packets: slow,
     progress::lost_connection_for_entries_is_replaced,
+    progress::new_leader_replaces_a_lost_connection,
     progress::each_lost_connection_is_replaced: alone slow,
     progress::leader_that_cannot_commit_lets_another_lead: early,
     progress::doctor_names_a_closed_peer_port: early,
