@@ -85,8 +85,10 @@ pub async fn first_lines(
     count: usize,
 ) -> Result<HttpResponse> {
     let length = body.len();
+    // On a connection that stays open, etcd discards what it has not read of the body when it first responds.
     let request = format!(
-        "POST {path} HTTP/1.1\r\nHost: {address}\r\nContent-Length: {length}\r\n\r\n{body}"
+        "POST {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\
+         Content-Length: {length}\r\n\r\n{body}"
     );
     let mut stream = TcpStream::connect(address).await.context("connect")?;
     stream.write_all(request.as_bytes()).await?;
