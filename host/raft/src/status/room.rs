@@ -58,7 +58,7 @@ impl ReportedRoom {
 /// that take entries, and among them those with the most room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FollowerRoom {
-    /// False while the follower needs a snapshot. The snapshot may not fit on its disk, so the leader prefers
+    /// False while the follower may need a snapshot. The snapshot may not fit on its disk, so the leader prefers
     /// to count on other followers.
     pub takes_entries: bool,
     pub bytes: u64,

@@ -46,7 +46,8 @@ pub struct PeerState {
     /// From the last heartbeat response.
     serving: watch::Sender<ServingState>,
     delivery: Mutex<Delivery>,
-    /// Whether the leader had purged the peer's next entry at the last heartbeat.
+    /// Whether the leader had purged the peer's next entry at the last heartbeat. Until a new leader has an
+    /// acknowledgement, it takes that to be the first entry of all.
     needs_snapshot: AtomicBool,
     snapshot: Mutex<Option<SentSnapshot>>,
     append_reset: Notify,
