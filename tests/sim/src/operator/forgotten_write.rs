@@ -62,11 +62,14 @@ pub async fn run(actor: &mut Actor) -> Result<()> {
     // Several members may have to save a write.
     sleep(SYNC_TIME).await;
     let alarms = actor.retry_on(copied, "list the alarms", alarms).await?;
+    let is_corrupt = |it: &pb::AlarmMember| it.alarm == AlarmKind::Corrupt.number();
     let is_expected = |it: &pb::AlarmMember| {
-        it.alarm == AlarmKind::LostWrites.number()
-            || may_diverge && it.alarm == AlarmKind::Corrupt.number()
+        it.alarm == AlarmKind::LostWrites.number() || may_diverge && is_corrupt(it)
     };
     ensure!(alarms.iter().all(is_expected), "{alarms:?}");
+    if !alarms.iter().any(is_corrupt) {
+        check_saved(actor, holder).await?;
+    }
     for alarm in alarms {
         let action = pb::alarm_request::AlarmAction::Deactivate.into();
         let request = pb::AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm };
