@@ -109,7 +109,9 @@ pub async fn pages_are_served_only_to_their_own_origin(ctx: TestContext) -> Resu
 
     // This closes the connection after the event, which must end the watch.
     let watch = r#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
-    let lines = raw::first_lines(address, "/ui/api/etcdserverpb.Watch/Watch", watch, 2).await?;
+    let lines =
+        raw::first_lines(address, "keep-alive", "/ui/api/etcdserverpb.Watch/Watch", watch, 2)
+            .await?;
     ensure!(lines.body.starts_with(r#"{"result":"#) && lines.body.contains("YQ=="), "{lines:?}");
     let metrics = async || anyhow::Ok(get(address, "/ui/api/metrics").await?.body);
     until("the watch ends", async || Ok(metrics().await?.contains("mvcc_watch_stream_total 0\n")))

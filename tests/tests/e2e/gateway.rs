@@ -437,7 +437,9 @@ pub async fn streams_match_etcd(ctx: TestContext) -> Result<Verdict> {
         }
     }
     for (path, body, count) in STREAMS {
-        let [etcd, ours] = addresses.each_ref().map(|at| raw::first_lines(at, path, body, count));
+        // On a connection that stays open, etcd discards the unread part of the body when it first responds.
+        let etcd = raw::first_lines(&addresses[0], "close", path, body, count);
+        let ours = raw::first_lines(&addresses[1], "keep-alive", path, body, count);
         let (etcd, ours) = tokio::try_join!(etcd, ours)?;
         let (etcd, ours) = (Normalized::new(&etcd), Normalized::new(&ours));
         ensure!(etcd == ours, "{path} {body}\n  etcd: {etcd:#?}\n  here: {ours:#?}");
@@ -447,7 +449,8 @@ pub async fn streams_match_etcd(ctx: TestContext) -> Result<Verdict> {
     let event = async |address: &str| {
         let put = r#"{"key":"Zm9v","value":"NA=="}"#;
         let put = raw::http_with(address, "POST", "/v3/kv/put", &[], put);
-        let (lines, put) = tokio::try_join!(raw::first_lines(address, "/v3/watch", next, 2), put)?;
+        let (lines, put) =
+            tokio::try_join!(raw::first_lines(address, "keep-alive", "/v3/watch", next, 2), put)?;
         ensure!(put.status == "200", "{put:?}");
         // The first line's revision depends on whether the watch or the put came first, so compare
         // only the last line.

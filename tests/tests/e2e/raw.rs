@@ -77,17 +77,17 @@ pub async fn http_with(
 }
 
 /// Posts to a streaming endpoint of the JSON gateway, and returns the first `count` lines without
-/// waiting for the stream to end.
+/// waiting for the stream to end. `connection` is the value of the header of that name.
 pub async fn first_lines(
     address: &str,
+    connection: &str,
     path: &str,
     body: &str,
     count: usize,
 ) -> Result<HttpResponse> {
     let length = body.len();
-    // On a connection that stays open, etcd discards what it has not read of the body when it first responds.
     let request = format!(
-        "POST {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\
+        "POST {path} HTTP/1.1\r\nHost: {address}\r\nConnection: {connection}\r\n\
          Content-Length: {length}\r\n\r\n{body}"
     );
     let mut stream = TcpStream::connect(address).await.context("connect")?;
