@@ -42,7 +42,7 @@ pub fn install() -> Result<PathBuf, String> {
         go
     };
     let version = setup::output(go().args(["list", "-m", "-f={{.Version}}", "k8s.io/kubernetes"]))?;
-    eprintln!("building Kubernetes {version}; the first build takes 14 minutes of CPU time");
+    eprintln!("building Kubernetes {version}; the first build takes many minutes");
     let mut build = go();
     // The tests measure no speed of Kubernetes, and the build is shorter without optimisation.
     build.args(["build", "-buildvcs=false", "-gcflags=all=-N -l -dwarf=false"]);

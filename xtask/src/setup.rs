@@ -7,6 +7,8 @@ use std::process::{Command, Stdio};
 use crate::{lints, skip};
 
 const WASM_TARGET: &str = "wasm32-unknown-unknown";
+/// Has no figure, because a change to this file makes a release build its binaries again.
+const FIRST_BUILD: &str = "the first build takes many minutes (docs/contributing/builds.md)";
 
 /// Prefixes of the variables that cargo sets for this package. Build scripts that read them would
 /// see a change and rebuild their dependents.
@@ -134,7 +136,7 @@ pub fn build_for_tests(targets: &[&str]) -> Result<(), String> {
 
 /// Builds both programs of the test build, which is the quickest to compile, and returns the server's path.
 pub fn build_quick_server() -> Result<PathBuf, String> {
-    eprintln!("building instar and instarctl: on two cores, the first build takes about 9 minutes");
+    eprintln!("building instar and instarctl; {FIRST_BUILD}");
     build_for_tests(&["--bin=instar", "--bin=instarctl"])?;
     Ok(test_directory().join("instar"))
 }
@@ -142,9 +144,7 @@ pub fn build_quick_server() -> Result<PathBuf, String> {
 /// Builds binaries as users get them, without the simulator's hooks. Returns their directory.
 pub fn build_release(binaries: &[&str]) -> Result<PathBuf, String> {
     if binaries.contains(&"instar") {
-        eprintln!(
-            "building the optimised server: on two cores, the first build takes about 26 minutes"
-        );
+        eprintln!("building the optimised server; {FIRST_BUILD}");
     }
     wasm_target()?;
     let mut build = cargo();

@@ -19,8 +19,7 @@ use self::steps::{BUILD, LINTS, Phase, STEPS, Step, Tier};
 use crate::dist::create_dir;
 use crate::{lints, priority, setup};
 
-const ESTIMATE: &str = "on two cores, the first run takes about 23 minutes after `cargo xtask serve`, \
-    and 17 more without it; with Go, compiling etcd adds a few";
+const ESTIMATE: &str = "the first run takes many minutes (docs/contributing/builds.md)";
 
 /// `[--ci | --full] [--list] [STEP…]`.
 pub fn run(arguments: &[String]) -> Result<(), String> {
