@@ -20,7 +20,7 @@ use crate::upgrades::version::must_end_equal;
 
 pub const CASES: &[Case] = &tests::cases![
     hosts::member_on_an_unfit_host_stops_at_once,
-    hosts::member_with_little_address_space_agrees_with_the_others,
+    hosts::member_with_little_address_space_agrees_with_the_others: slow,
     hosts::many_cpus_cost_little_memory_and_fail_no_request,
     hosts::threads_follow_the_limits_and_the_flag,
 ];

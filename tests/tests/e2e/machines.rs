@@ -42,7 +42,7 @@ pub const DEPLOY_CASES: &[tests::case::Case] = &tests::cases![
     deploys::machine_without_tenants_is_refused_without_authentication,
     deploys::archive_skips_an_earlier_migration: slow,
     catalogue::faults_during_and_after_a_migration_are_caught: slow,
-    catalogue::wrong_rows_do_not_outlive_a_rollback,
+    catalogue::wrong_rows_do_not_outlive_a_rollback: slow,
     catalogue::wrong_rows_and_events_are_caught: slow,
     catalogue::wrong_revisions_memory_and_late_failures_are_caught: slow,
     catalogue::loops_and_huge_outputs_are_caught: slow,

@@ -22,7 +22,7 @@ use crate::restore::restored;
 
 pub const CASES: &[Case] = &tests::cases![
     plans::plan_takes_one_revision_or_says_that_it_does_not: main,
-    plans::modules_judge_a_long_plan_and_its_dry_run_alike,
+    plans::modules_judge_a_long_plan_and_its_dry_run_alike: slow,
     plans::dry_run_near_the_quota_raises_no_alarm,
     plans::printed_command_has_the_revision_of_a_time,
     plans::diff_shows_what_prune_changes,
