@@ -14,6 +14,7 @@
 
 use std::arch::asm;
 use std::arch::x86_64::__m128i;
+use std::ffi::c_void;
 use std::mem::MaybeUninit;
 
 /// What is copied may be padding, which has no value.
@@ -28,17 +29,25 @@ const LONG: usize = 1024;
 /// # Safety
 /// As for [`memmove`].
 #[cfg_attr(all(target_env = "musl", not(debug_assertions)), unsafe(no_mangle))]
-pub unsafe extern "C" fn memcpy(to: *mut u8, from: *const u8, length: usize) -> *mut u8 {
+pub unsafe extern "C" fn memcpy(
+    to: *mut c_void,
+    from: *const c_void,
+    length: usize,
+) -> *mut c_void {
     // SAFETY: the conditions are the same.
-    unsafe { copy(to, from, length) }
+    unsafe { copy(to.cast(), from.cast(), length).cast() }
 }
 
 /// # Safety
 /// `from` must be readable and `to` writable for `length` bytes.
 #[cfg_attr(all(target_env = "musl", not(debug_assertions)), unsafe(no_mangle))]
-pub unsafe extern "C" fn memmove(to: *mut u8, from: *const u8, length: usize) -> *mut u8 {
+pub unsafe extern "C" fn memmove(
+    to: *mut c_void,
+    from: *const c_void,
+    length: usize,
+) -> *mut c_void {
     // SAFETY: the conditions are the same.
-    unsafe { copy(to, from, length) }
+    unsafe { copy(to.cast(), from.cast(), length).cast() }
 }
 
 #[inline(always)]
@@ -72,7 +81,9 @@ unsafe fn copy(to: *mut u8, from: *const u8, length: usize) -> *mut u8 {
 /// # Safety
 /// Both must be readable for `length` bytes.
 #[cfg_attr(all(target_env = "musl", not(debug_assertions)), unsafe(no_mangle))]
-pub unsafe extern "C" fn memcmp(left: *const u8, right: *const u8, length: usize) -> i32 {
+pub unsafe extern "C" fn memcmp(left: *const c_void, right: *const c_void, length: usize) -> i32 {
+    let left = left.cast::<u8>();
+    let right = right.cast::<u8>();
     // SAFETY: each read ends at `length` or before.
     unsafe {
         let mut at = 0;
@@ -163,8 +174,9 @@ mod tests {
                 expected.copy_within(from..from + length, to);
                 let start = found.as_mut_ptr();
                 // SAFETY: `copy_within` has accepted the same ranges.
-                let returned = unsafe { memcpy(start.add(to), start.add(from), length) };
-                assert_eq!(returned, start.wrapping_add(to));
+                let returned =
+                    unsafe { memcpy(start.add(to).cast(), start.add(from).cast(), length) };
+                assert_eq!(returned.cast(), start.wrapping_add(to));
                 assert!(found == expected, "{length} bytes from {from} to {to}");
             }
         }
@@ -179,7 +191,8 @@ mod tests {
             for length in 0..=low.len() {
                 for (left, right) in [(&low, &high), (&high, &low)] {
                     // SAFETY: both have at least that length.
-                    let found = unsafe { memcmp(left.as_ptr(), right.as_ptr(), length) };
+                    let found =
+                        unsafe { memcmp(left.as_ptr().cast(), right.as_ptr().cast(), length) };
                     assert_eq!(found.cmp(&0), left[..length].cmp(&right[..length]), "{at}");
                 }
             }
