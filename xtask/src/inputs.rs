@@ -11,6 +11,8 @@ use crate::setup;
 
 /// The files of xtask that decide how the distributed binaries are compiled.
 const RECIPE: [&str; 3] = ["xtask/src/aarch64.rs", "xtask/src/setup.rs", "xtask/src/shipped.rs"];
+/// `instarctl init` embeds it.
+const UNIT_FILE: &str = "compose/systemd/instar.service";
 /// These only record and present results.
 const REPORTING: [&str; 4] = [
     "xtask/src/archive.md",
@@ -52,7 +54,7 @@ impl Inputs {
             Self::All
         } else if is_below(&["tests/tests/"]) {
             Self::Cases
-        } else if RECIPE.contains(&path) {
+        } else if RECIPE.contains(&path) || path == UNIT_FILE {
             Self::Binaries
         } else if is_test
             || path.ends_with("/README.md")
@@ -184,6 +186,7 @@ mod tests {
             ("unknown/page.md", Binaries),
             ("sdk/src/testing.rs", Binaries),
             ("xtask/src/shipped.rs", Binaries),
+            ("compose/systemd/instar.service", Binaries),
             ("host/api/src/tests/grpc.rs", Code),
             ("tests/bench/src/main.rs", Code),
             ("xtask/src/release/steps.rs", Code),
