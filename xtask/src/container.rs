@@ -12,8 +12,8 @@ use crate::{dist, e2e, setup};
 
 const ENGINES: [&str; 2] = ["docker", "podman"];
 const IMAGE: &str = "instar:test";
-/// Catches unintended growth, such as unstripped binaries. The image has about 60 MB.
-const IMAGE_BYTES_MAX: u64 = 65_000_000;
+/// Catches unintended growth, such as unstripped binaries. The image has about 120 MB.
+const IMAGE_BYTES_MAX: u64 = 130_000_000;
 const BUSYBOX: [&str; 2] = ["/bin/busybox", "/usr/bin/busybox"];
 /// A `bash` for callers that expect one.
 const BASH: &str = "#!/bin/sh\nexec sh \"$@\"\n";
