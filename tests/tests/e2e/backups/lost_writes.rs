@@ -41,6 +41,10 @@ async fn run(ctx: TestContext, absence: Absence) -> Result<Verdict> {
     let spec = ClusterSpec::new(Program::Instar, 3, &ctx.directory);
     let mut cluster =
         spec.flag("snapshot-count", 50).flag("snapshot-catchup-entries", 10).start().await?;
+    // A quorum of copies from before that would start another history.
+    for member in &mut cluster.members {
+        member.wait_logged("the cluster has history ").await?;
+    }
     let holder = cluster.leader().await?;
     let [copied, down] = [1, 2].map(|step| (holder + step) % 3);
     let (directory, copy) =
