@@ -56,6 +56,8 @@ pub async fn on_btrfs(ctx: TestContext) -> Result<Verdict> {
     member.start().await?;
     Ctl::instarctl()?.of(member).doctor_says("Btrfs keeps no checksums").await?;
     volumes[0].free()?;
+    // Btrfs counts that space as free only after its next commit.
+    rustix::fs::syncfs(fs::File::open(&member.data_directory)?)?;
     member.terminate().await?;
     member.start().await?;
     ensure!(metric(&member.address, "instar_disk_lacks_checksums").await? == 0.0);
