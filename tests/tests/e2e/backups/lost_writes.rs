@@ -41,7 +41,7 @@ async fn run(ctx: TestContext, absence: Absence) -> Result<Verdict> {
     let spec = ClusterSpec::new(Program::Instar, 3, &ctx.directory);
     let mut cluster =
         spec.flag("snapshot-count", 50).flag("snapshot-catchup-entries", 10).start().await?;
-    // A quorum of copies from before that would start another history.
+    // If the members that later form the quorum had no history yet, they would start another.
     for member in &mut cluster.members {
         member.wait_logged("the cluster has history ").await?;
     }
