@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 use source::Source;
 
@@ -124,8 +125,13 @@ fn walked() -> Vec<PathBuf> {
     files
 }
 
-/// All Rust files that are not generated.
-fn sources() -> Vec<Source> {
+/// All Rust files that are not generated. The tests share them, because parsing takes seconds.
+fn sources() -> &'static [Source] {
+    static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(read_sources);
+    &SOURCES
+}
+
+fn read_sources() -> Vec<Source> {
     let is_source =
         |path: &PathBuf| !bindings::FILES.iter().any(|file| path == Path::new(file.path));
     let rust = tracked().into_iter().filter(|path| path.extension().is_some_and(|e| e == "rs"));
@@ -220,17 +226,17 @@ fn only_crates_that_apply_entries_read_the_rules_of_an_environment() {
         |it: &Source| [".rules()", "Ruleset::"].iter().any(|name| it.product_code().contains(name));
     let is_reader = |it: &Source| readers.iter().any(|folder| it.path.starts_with(folder));
     let broken = sources()
-        .into_iter()
+        .iter()
         .filter(|it| is_product(it) && !it.is_test() && !is_reader(it) && reads(it));
     expect_none(
         "a rule is read outside the path that applies entries",
-        &Vec::from_iter(broken.map(|it| it.path)),
+        &Vec::from_iter(broken.map(|it| it.path.clone())),
     );
 }
 
 #[test]
 fn no_import_cycle_includes_a_subfolder() {
-    expect_none("import cycles", &imports::cycles(&sources()));
+    expect_none("import cycles", &imports::cycles(sources()));
 }
 
 /// The names of a package and of all that it depends on.
@@ -273,8 +279,7 @@ fn code_has_no_todo_markers() {
     let calls = ["todo!(", "unimplemented!(", "dbg!("];
     let mut broken = Vec::new();
     for source in sources() {
-        for (number, line) in source.text.lines().enumerate() {
-            let code = source.code_line(number);
+        for (number, (line, code)) in source.text.lines().zip(source.code.lines()).enumerate() {
             let left = markers.iter().any(|marker| line.contains(marker.as_str()))
                 || calls.iter().any(|call| code.contains(call));
             if left {
@@ -288,11 +293,11 @@ fn code_has_no_todo_markers() {
 /// A file that two crates compile has two meanings, and tools find only one of them.
 #[test]
 fn modules_have_no_path_attribute() {
-    let has_one = |source: &Source| {
+    let has_one = |source: &&Source| {
         let code: String = source.code.split_whitespace().collect();
         code.contains(concat!("#[", "path="))
     };
-    let broken: Vec<String> = sources().into_iter().filter(has_one).map(|it| it.path).collect();
+    let broken: Vec<String> = sources().iter().filter(has_one).map(|it| it.path.clone()).collect();
     expect_none("a `path` attribute; use an ordinary module or a shared crate", &broken);
 }
 
@@ -333,8 +338,8 @@ fn unscheduled_files() -> Vec<String> {
     let is_unscheduled =
         |source: &Source| UNSCHEDULED.iter().any(|name| source.product_code().contains(name));
     let found =
-        sources().into_iter().filter(|it| is_simulated(it) && !it.is_test() && is_unscheduled(it));
-    found.map(|source| source.path).collect()
+        sources().iter().filter(|it| is_simulated(it) && !it.is_test() && is_unscheduled(it));
+    found.map(|source| source.path.clone()).collect()
 }
 
 #[test]
@@ -383,7 +388,7 @@ fn files_and_functions_are_within_length_limits() {
         if lines > FILE_LINES_MAX && !excused(&LONG_FILES, &source.path) {
             broken.push(format!("{}: {lines} lines, {FILE_LINES_MAX} at most", source.path));
         }
-        for function in functions::functions(&source) {
+        for function in functions::functions(source) {
             let name = format!("{}::{}", source.path, function.name);
             if function.lines > FUNCTION_LINES_MAX && !excused(&LONG_FUNCTIONS, &name) {
                 let lines = function.lines;

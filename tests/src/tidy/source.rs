@@ -16,11 +16,6 @@ impl Source {
         Self { path, text, code }
     }
 
-    /// A line of code, counted from 0.
-    pub fn code_line(&self, number: usize) -> &str {
-        self.code.lines().nth(number).unwrap_or_default()
-    }
-
     /// Whether the whole file is test code.
     pub fn is_test(&self) -> bool {
         ["/tests/", "/tests.rs", "/testing"].iter().any(|part| self.path.contains(part))
