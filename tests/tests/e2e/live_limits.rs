@@ -15,7 +15,7 @@ use crate::raw::http;
 
 pub const CASES: &[Case] = &tests::cases![
     live_limits::limits_change_during_an_alarm_and_outlast_a_restart,
-    live_limits::history_never_stops_writes,
+    live_limits::history_never_stops_writes: slow,
     live_limits::live_data_causes_no_early_compaction,
     live_limits::standard_module_needs_no_uploads,
 ];

@@ -29,7 +29,7 @@ pub const CASES: &[Case] = &tests::cases![
     tenants::changes_of_users_fail_no_request,
     tenants::usage_survives_restarts_snapshots_and_the_archive: main,
     tenants::backup_restores_in_etcd,
-    flood::others_are_served_while_one_tenant_floods_every_method,
+    flood::others_are_served_while_one_tenant_floods_every_method: slow,
     isolation::successor_and_deleted_tenant_see_nothing_of_each_other,
     isolation::limits_hold_on_every_route_and_refusals_are_reported,
     isolation::rows_in_a_module_are_limited_for_each_tenant,

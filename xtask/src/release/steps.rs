@@ -187,8 +187,8 @@ fn spare() -> Result<Vec<Step>, String> {
 fn inputs_of(test_step: &str) -> Inputs {
     match test_step {
         "go" | "python" | "manifests" | "alerts" | "etcd" | "etcd-older" | "unit"
-        | "unit-servers" | "unit-ci" | "library" | "sim-few" | "sim" | "crashes" | "fuzz"
-        | "fuel" | "robustness" | "k8s-suites" | "kubeadm" | "deny" | "advisories" => Code,
+        | "unit-servers" | "unit-ci" | "unit-slow" | "library" | "sim-few" | "sim" | "crashes"
+        | "fuzz" | "fuel" | "robustness" | "k8s-suites" | "kubeadm" | "deny" | "advisories" => Code,
         "format" | "typescript" | "differential" | "pulley" | "s3" => Cases,
         "compat" | "kubernetes" => Reference,
         _ => All,

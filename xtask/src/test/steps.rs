@@ -63,6 +63,16 @@ const SERVER_CRATES: [&str; 5] = ["host", "instar-api", "instar-net", "instar-no
 /// They have their own step, so that a release need not repeat the others when a page changes.
 const PAGE_TESTS: [&str; 5] =
     ["tidy::", "programs::tests::", "tests::flags_page::", "tests::page::", "tests::resources::"];
+/// Unit tests that need much CPU time. CI runs shorter tests of the same code.
+const SLOW_TESTS: [&str; 7] = [
+    "component_matches_model",
+    "fault_rolls_back_to_the_previous_machine",
+    "migration_survives_crashes_at_every_step",
+    "modules_keep_their_fuel_and_faults",
+    "modules_survive_crashes_at_every_step",
+    "replicas_agree_with_a_module_in_go",
+    "replicas_agree_with_a_module_in_typescript",
+];
 /// All flows without authentication, and those that need it.
 const CONSOLE_TESTS: [&str; 5] = [
     "open:",
@@ -92,7 +102,7 @@ pub const STEPS: &[Step] = &[
     step("typescript", (Ci, Background), "tsc, ESLint and the SDK's tests", typescript::run),
     step("python", (Ci, Background), "ruff and mypy", python::run),
     step("manifests", (Ci, Background), "the files in compose/", manifests::run),
-    step("alerts", (Ci, Background), "promtool's tests of the alerting rules", alerts::run),
+    step("alerts", (Full, Background), "promtool's tests of the alerting rules", alerts::run),
     step("etcd", (Default, Background), "compiles the real etcd, for comparisons", || {
         build_etcd(&["tests/etcd"])
     }),
@@ -102,8 +112,11 @@ pub const STEPS: &[Step] = &[
     step("unit-pages", (Default, Unit), "the source rules, and unit tests that read pages", || {
         setup::run(other_unit_tests(&[]).args(PAGE_TESTS))
     }),
-    step("unit", (Default, Unit), "the other unit tests", || {
-        without_page_tests(&mut other_unit_tests(&SERVER_CRATES))
+    step("unit", (Default, Unit), "the other unit tests, except the slow ones", || {
+        without_page_tests(other_unit_tests(&SERVER_CRATES).args(skipping(&SLOW_TESTS)))
+    }),
+    step("unit-slow", (Full, Unit), "the slow unit tests", || {
+        setup::run(other_unit_tests(&SERVER_CRATES).args(SLOW_TESTS))
     }),
     step(
         "unit-ci",
@@ -216,7 +229,11 @@ fn unit_first() -> Result<(), String> {
 }
 
 fn without_page_tests(test: &mut Command) -> Result<(), String> {
-    setup::run(test.args(PAGE_TESTS.map(|name| format!("--skip={name}"))))
+    setup::run(test.args(skipping(&PAGE_TESTS)))
+}
+
+fn skipping(names: &[&str]) -> Vec<String> {
+    names.iter().map(|name| format!("--skip={name}")).collect()
 }
 
 fn other_unit_tests(excluded: &[&str]) -> Command {

@@ -30,7 +30,7 @@ pub const CASES: &[Case] = &tests::cases![
     live_queries::stream_at_its_limit_leaves_room_for_others,
     live_queries::client_that_does_not_read_delays_nobody,
     live_queries::users_get_their_own_results,
-    live_queries::last_results_equal_a_get,
+    live_queries::last_results_equal_a_get: slow,
     live_queries::tools_show_the_example,
     live_queries::etcd_clients_work_unchanged: compiling slow,
 ];

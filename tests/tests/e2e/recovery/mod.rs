@@ -22,7 +22,7 @@ pub const CASES: &[Case] = &tests::cases![
     undo::million_keys_return_to_a_revision: alone slow,
     undo::million_keys_return_from_a_backup: alone slow,
     archive::export_replays_machines_modules_and_users,
-    archive::leader_changes_leave_no_hole,
+    archive::leader_changes_leave_no_hole: slow,
     archive::outage_blocks_nothing_and_a_gap_is_reported,
     archive::forced_new_cluster_starts_another_history,
     disasters::empty_successor_and_second_restore_lose_nothing,
