@@ -78,6 +78,10 @@ pub enum Tier {
     /// The main path of an area. It is short, and is skipped if it lacks a tool.
     Main,
     Ci,
+    /// Takes more than about eight seconds on a busy host. A release runs it on the test build and
+    /// on the archive.
+    Long,
+    /// Takes minutes, or much CPU time. A release runs it only on the archive.
     Slow,
 }
 
@@ -105,17 +109,17 @@ pub const fn on_hosts<const N: usize>(mut cases: [Case; N]) -> [Case; N] {
 
 /// Builds a table of cases from paths of async functions `fn(TestContext) -> Result<Verdict>`.
 /// Cases run in parallel. The marks `compiling`, `early` and `alone` select another [`Schedule`].
-/// A last mark `main` or `slow` selects another [`Tier`], as in `module::case: alone slow`.
+/// A last mark `main`, `long` or `slow` selects another [`Tier`], as in `module::case: alone slow`.
 #[macro_export]
 macro_rules! cases {
     (@schedule compiling $($rest:ident)?) => { $crate::case::Schedule::Compiling };
     (@schedule early $($rest:ident)?) => { $crate::case::Schedule::Early };
     (@schedule alone $($rest:ident)?) => { $crate::case::Schedule::Alone };
-    (@schedule $(main)? $(slow)?) => { $crate::case::Schedule::Any };
+    (@schedule $(main)? $(long)? $(slow)?) => { $crate::case::Schedule::Any };
     (@tier main) => { $crate::case::Tier::Main };
+    (@tier long) => { $crate::case::Tier::Long };
     (@tier slow) => { $crate::case::Tier::Slow };
-    (@tier $schedule:ident main) => { $crate::case::Tier::Main };
-    (@tier $schedule:ident slow) => { $crate::case::Tier::Slow };
+    (@tier $schedule:ident $tier:ident) => { $crate::cases!(@tier $tier) };
     (@tier $($schedule:ident)?) => { $crate::case::Tier::Ci };
     ($($module:ident :: $case:ident $(: $($mark:ident)+)?),* $(,)?) => {
         [$($crate::case::Case {

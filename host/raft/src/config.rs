@@ -6,7 +6,8 @@
 //! # What Instar relies on in openraft
 //!
 //! Instar pins openraft's version, whose types never reach the disk or the network. After a change of version, run
-//! `cargo xtask test unit unit-servers e2e-main e2e e2e-alone sim sim-long compat`. openraft must:
+//! `cargo xtask test unit unit-servers e2e-main e2e e2e-alone e2e-long sim sim-long compat`.
+//! openraft must:
 //!
 //! - Acknowledge a snapshot that the follower has already committed only once its entries are on disk. Otherwise, after
 //!   a power loss, the follower lacks an entry that it has acknowledged, and exits

@@ -4,9 +4,9 @@
 //! |---|---|
 //! | None | All cases but the slow ones |
 //! | `WORD` | The cases whose names contain it, slow or not |
-//! | `--main`, `--skip-main` | Only the main cases; none of them |
+//! | `--main`, `--ci`, `--long`, `--ignored` | Only the cases of these tiers; the last is the slow one |
 //! | `--alone`, `--skip-alone` | Only the cases that need an idle host; none of them |
-//! | `--ignored`, `--include-ignored` | Only the slow cases; all cases |
+//! | `--include-ignored` | All cases |
 //! | `--skip=WORD` | No case whose name contains it. `--skip=e2e::` skips all |
 //! | `--under=NAME,NAME`, `--under=all` | Each selected case under each of these conditions |
 //! | `--under=preloaded`, `--under=external` | The same for the conditions that need `preload.c`, and for the others |
@@ -19,6 +19,9 @@ use rand::seq::IndexedRandom;
 
 use super::{Case, Schedule, Tier};
 use crate::condition::{self, Named};
+
+const TIERS: [(&str, Tier); 4] =
+    [("--main", Tier::Main), ("--ci", Tier::Ci), ("--long", Tier::Long), ("--ignored", Tier::Slow)];
 
 /// A case, and the condition under which it runs.
 pub type Pair<'c> = (&'c Case, Option<Named>);
@@ -56,11 +59,11 @@ fn named(name: &str) -> Result<Named> {
 pub fn is_selected(case: &Case, arguments: &[String]) -> bool {
     let has = |flag: &str| arguments.iter().any(|word| word == flag);
     let words: Vec<&String> = arguments.iter().filter(|word| !word.starts_with('-')).collect();
-    let is_in_tier = match case.tier {
-        Tier::Main => !has("--ignored") && !has("--skip-main"),
-        _ if has("--main") => false,
-        Tier::Ci => !has("--ignored"),
-        Tier::Slow => has("--ignored") || has("--include-ignored") || !words.is_empty(),
+    let named = Vec::from_iter(TIERS.iter().filter(|(flag, _)| has(flag)).map(|(_, tier)| *tier));
+    let is_in_tier = if named.is_empty() {
+        case.tier != Tier::Slow || has("--include-ignored") || !words.is_empty()
+    } else {
+        named.contains(&case.tier)
     };
     let mut skipped = arguments.iter().filter_map(|word| word.strip_prefix("--skip="));
     let is_alone = case.schedule == Schedule::Alone;
@@ -99,12 +102,19 @@ mod tests {
     }
 
     #[test]
-    fn main_cases_and_the_others_add_up() {
-        let cases = crate::cases![area::quick: main, area::timed: early, area::long: slow];
+    fn flag_of_a_tier_selects_only_that_tier() {
+        let cases = crate::cases![
+            area::quick: main,
+            area::timed: early,
+            area::long: early long,
+            area::long: slow,
+        ];
         let chosen = |flag: &str| cases.map(|case| is_selected(&case, &[flag.to_owned()]));
-        assert_eq!(chosen("--main"), [true, false, false]);
-        assert_eq!(chosen("--skip-main"), [false, true, false]);
-        assert_eq!(chosen("--quiet"), [true, true, false]);
+        assert_eq!(chosen("--main"), [true, false, false, false]);
+        assert_eq!(chosen("--ci"), [false, true, false, false]);
+        assert_eq!(chosen("--long"), [false, false, true, false]);
+        assert_eq!(chosen("--ignored"), [false, false, false, true]);
+        assert_eq!(chosen("--quiet"), [true, true, true, false]);
     }
 
     #[test]

@@ -24,7 +24,7 @@ const MAX_ETCD_CRASHES: u64 = 2;
 /// Added to the seed after an etcd crash. Large enough not to collide with the seed of another
 /// part.
 const RETRY_SEED_OFFSET: u64 = 1_000_000;
-/// The number of requests of the lease test in CI. Half of them are lease requests.
+/// The number of requests of the lease test, by default. Half of them are lease requests.
 const LEASE_REQUESTS: u64 = 3_000;
 /// The number of server pairs in the permission test, and the requests per pair.
 const AUTH_PAIRS: u64 = 3;

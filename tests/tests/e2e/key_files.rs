@@ -30,7 +30,7 @@ pub const CASES: &[Case] = &tests::cases![
     key_files::file_is_checked_before_the_first_write,
     key_files::existing_and_leased_keys_need_a_flag,
     key_files::export_is_of_one_revision_and_whole_or_refused,
-    key_files::import_keeps_a_new_key_and_continues,
+    key_files::import_keeps_a_new_key_and_continues: long,
     key_files::permissions_tenants_and_mounts_are_respected,
     key_files::both_commands_outlive_their_member: slow,
 ];

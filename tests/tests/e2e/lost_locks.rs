@@ -25,7 +25,7 @@ pub const CASES: &[Case] = &tests::cases![
     lost_locks::loss_is_reported_on_etcd,
     lost_locks::loss_stops_every_process_of_the_command,
     lost_locks::frozen_or_cut_off_holder_stops_its_command,
-    lost_locks::frozen_leader_is_no_loss,
+    lost_locks::frozen_leader_is_no_loss: long,
     lost_locks::frozen_leader_of_etcd_is_no_loss: slow,
     lost_locks::command_keeps_the_terminal,
     lost_locks::command_ends_with_its_holder,

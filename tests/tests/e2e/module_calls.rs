@@ -22,7 +22,7 @@ use crate::module_calls;
 
 pub const CASES: &[Case] = &tests::cases![
     module_calls::etcdctl_calls_and_queries_mounted_modules,
-    module_calls::waiting_calls_cost_no_entries_and_are_woken,
+    module_calls::waiting_calls_cost_no_entries_and_are_woken: long,
     module_calls::usage_is_shown_in_every_tool,
     module_calls::activation_hook_runs_once_for_each_version,
     module_calls::workers_do_each_job_once: compiling slow,

@@ -31,7 +31,7 @@ use crate::upgrades::version::{make_leader, must_end_equal};
 
 pub const CASES: &[Case] = &tests::cases![
     module_faults::timers_fire_once_and_not_early: slow,
-    module_faults::restore_repeats_timers_fired_since_the_backup,
+    module_faults::restore_repeats_timers_fired_since_the_backup: long,
     module_faults::queue_completes_each_job_once: slow,
     module_faults::audit_has_one_record_per_change: slow,
     module_faults::hostile_module_harms_only_its_own_request,

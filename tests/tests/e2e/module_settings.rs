@@ -28,7 +28,7 @@ pub const CASES: &[Case] = &tests::cases![
     module_settings::permissions_apply_per_role_and_procedure,
     module_settings::queries_respect_read_permissions,
     module_settings::queries_are_consistent_and_paged,
-    module_settings::dev_reloads_on_save,
+    module_settings::dev_reloads_on_save: long,
 ];
 
 /// `instarctl` for one member, in the test's directory.

@@ -17,11 +17,11 @@ pub const CASES: &[Case] = &tests::cases![
     networks::cluster_recovers_from_stale_names,
     networks::cluster_forms_with_slow_lookups,
     networks::member_waits_for_its_own_name,
-    networks::distant_member_founds_a_cluster: early,
+    networks::distant_member_founds_a_cluster: early long,
     networks::members_serve_while_peer_tls_is_turned_on,
     networks::followers_serve_although_they_cannot_dial_the_leader,
     networks::leader_leaves_the_old_copy_of_a_moved_member,
-    networks::moved_follower_is_ready_only_after_the_update,
+    networks::moved_follower_is_ready_only_after_the_update: long,
     networks::silent_peer_url_is_skipped,
     networks::watch_says_that_it_waits_for_a_leader,
 ];

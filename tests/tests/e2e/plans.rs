@@ -26,7 +26,7 @@ pub const CASES: &[Case] = &tests::cases![
     plans::dry_run_near_the_quota_raises_no_alarm,
     plans::printed_command_has_the_revision_of_a_time,
     plans::diff_shows_what_prune_changes,
-    plans::standby_follows_both_sizes,
+    plans::standby_follows_both_sizes: long,
 ];
 
 fn spec(ctx: &TestContext, program: Program) -> ClusterSpec {

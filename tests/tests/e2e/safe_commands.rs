@@ -14,7 +14,7 @@ use tests::{needs_etcd, needs_instar};
 use crate::safe_commands;
 
 pub const CASES: &[Case] = &tests::cases![
-    safe_commands::txn_does_what_etcdctl_does_or_refuses,
+    safe_commands::txn_does_what_etcdctl_does_or_refuses: long,
     safe_commands::mirror_asks_about_extra_keys,
     safe_commands::prefix_with_a_wildcard_is_refused,
     safe_commands::doctor_tells_servers_with_one_id_from_aliases,

@@ -1,7 +1,8 @@
 //! The steps of a release in their order, and what each depends on.
 //!
 //! Invariants: a step of `cargo xtask test` is a step here unless `REPLACED` names it, and depends on
-//! every file unless `inputs_of` names it. Each end-to-end case runs once: on the archive if it can.
+//! every file unless `inputs_of` names it. Each end-to-end case runs on the archive if it can.
+//! The long cases also run on the test build, because CI does not run them with assertions.
 
 use std::process::Command;
 
@@ -23,7 +24,7 @@ const REPLACED: [(&str, &str); 12] = [
     ("conditions", "conditions"),
     ("conditions-all", "conditions"),
     ("console", "console"),
-    ("console-auth", "console"),
+    ("console-all", "console"),
     ("sim-long", "seeds-1"),
     ("memory", "dist-memory"),
     ("aarch64", "aarch64"),
@@ -190,7 +191,7 @@ fn inputs_of(test_step: &str) -> Inputs {
         | "unit-servers" | "unit-ci" | "unit-slow" | "library" | "sim-few" | "sim" | "crashes"
         | "fuzz" | "fuel" | "robustness" | "k8s-suites" | "kubeadm" | "deny" | "advisories" => Code,
         "format" | "typescript" | "differential" | "pulley" | "s3" => Cases,
-        "compat" | "kubernetes" => Reference,
+        "compat" | "e2e-long" | "kubernetes" => Reference,
         _ => All,
     }
 }

@@ -64,18 +64,24 @@ const SERVER_CRATES: [&str; 5] = ["host", "instar-api", "instar-net", "instar-no
 const PAGE_TESTS: [&str; 5] =
     ["tidy::", "programs::tests::", "tests::flags_page::", "tests::page::", "tests::resources::"];
 /// Unit tests that need much CPU time. CI runs shorter tests of the same code.
-const SLOW_TESTS: [&str; 7] = [
+const SLOW_TESTS: [&str; 11] = [
+    "all_languages_give_the_same_results",
     "component_matches_model",
     "fault_rolls_back_to_the_previous_machine",
+    "harmless_misbehaviour_causes_no_rollback",
     "migration_survives_crashes_at_every_step",
     "modules_keep_their_fuel_and_faults",
     "modules_survive_crashes_at_every_step",
+    "random_workload_delivers_every_event_once",
     "replicas_agree_with_a_module_in_go",
     "replicas_agree_with_a_module_in_typescript",
+    "small_cases_keep_their_fuel_and_faults",
 ];
-/// All flows without authentication, and those that need it.
-const CONSOLE_TESTS: [&str; 5] = [
-    "open:",
+/// The flows of keys, the guard against other sites, and the flows that need authentication.
+const CONSOLE_TESTS: [&str; 7] = [
+    "open:key",
+    "open:tree",
+    "open:anotherSite",
     "authenticated:user",
     "authenticated:cert",
     "authenticated:tenants",
@@ -115,9 +121,6 @@ pub const STEPS: &[Step] = &[
     step("unit", (Default, Unit), "the other unit tests, except the slow ones", || {
         without_page_tests(other_unit_tests(&SERVER_CRATES).args(skipping(&SLOW_TESTS)))
     }),
-    step("unit-slow", (Full, Unit), "the slow unit tests", || {
-        setup::run(other_unit_tests(&SERVER_CRATES).args(SLOW_TESTS))
-    }),
     step(
         "unit-ci",
         (Ci, Unit),
@@ -128,20 +131,21 @@ pub const STEPS: &[Step] = &[
     step("e2e-main", (Default, Clusters), "the main end-to-end cases of each area", || {
         setup::run(e2e::on_test_build()?.arg("--main"))
     }),
-    step("e2e", (Ci, Clusters), "the other end-to-end cases, except the slow ones", || {
-        setup::run(e2e::on_test_build()?.args(["--skip-main", "--skip-alone"]))
+    step("e2e", (Ci, Clusters), "the other short end-to-end cases, and old releases' data", || {
+        setup::run(e2e::on_test_build()?.args(["--ci", "--skip-alone"]))
     }),
     step("e2e-alone", (Ci, Alone), "those of them that need an idle host", || {
-        setup::run(e2e::on_test_build()?.args(["--skip-main", "--alone"]))
+        setup::run(e2e::on_test_build()?.args(["--ci", "--alone"]))
     }),
     step("conditions", (Ci, Clusters), "one main case on each kind of host and network", || {
         setup::run(e2e::on_test_build()?.args(["--main", "--under=all", "--sample=1"]))
     }),
-    step("console", (Ci, Clusters), "the web console in Chromium", || {
+    step("console", (Ci, Clusters), "a few flows of the web console in Chromium", || {
         console::run(&CONSOLE_TESTS.map(String::from))
     }),
     step("unit-servers", (Default, Clusters), "the unit tests that start servers", || {
-        without_page_tests(unit_tests("package", &SERVER_CRATES).args(["--tests", "--", "--quiet"]))
+        let mut test = unit_tests("package", &SERVER_CRATES);
+        without_page_tests(test.args(["--tests", "--", "--quiet"]).args(skipping(&SLOW_TESTS)))
     }),
     // The seeds are fixed, so that a commit always has the same result.
     step("sim-few", (Default, Spare), "a few simulated clusters", || {
@@ -149,6 +153,12 @@ pub const STEPS: &[Step] = &[
     }),
     step("sim", (Full, Spare), "more of them, and the seeds that once failed", || {
         sim::run(&["--check", "--from", "5", "--seeds", "6"])
+    }),
+    step("unit-slow", (Full, Alone), "the slow unit tests", || {
+        setup::run(other_unit_tests(&[]).args(SLOW_TESTS))
+    }),
+    step("e2e-long", (Full, Alone), "the long end-to-end cases", || {
+        setup::run(e2e::on_test_build()?.arg("--long"))
     }),
     step("e2e-slow", (Full, Alone), "the slow end-to-end tests", || {
         setup::run(e2e::on_test_build()?.arg("--ignored"))
@@ -159,9 +169,7 @@ pub const STEPS: &[Step] = &[
         "every main case on each kind of host and network",
         || setup::run(e2e::on_test_build()?.args(["--main", "--under=all"])),
     ),
-    step("console-auth", (Full, Alone), "all flows of the console, signed in on a phone", || {
-        console::run(&["authenticated:".to_owned()])
-    }),
+    step("console-all", (Full, Alone), "all flows of the console", || console::run(&[])),
     step("differential", (Full, Alone), "four times as many random comparisons with etcd", || {
         let cases = ["differential::", "watch::random_streams"];
         setup::run(e2e::on_test_build()?.args(cases).env("INSTAR_CAMPAIGN", "4"))

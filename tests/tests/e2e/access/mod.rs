@@ -21,13 +21,13 @@ use self::withdrawals::{
 use crate::access;
 
 pub const CASES: &[Case] = &tests::cases![
-    access::no_stream_outlives_its_permission,
-    access::no_stream_outlives_a_revoked_certificate,
-    access::streams_outlive_tokens_and_other_changes,
-    access::streams_outlive_jwts_and_other_changes,
+    access::no_stream_outlives_its_permission: long,
+    access::no_stream_outlives_a_revoked_certificate: long,
+    access::streams_outlive_tokens_and_other_changes: long,
+    access::streams_outlive_jwts_and_other_changes: long,
     access::only_the_denied_watcher_is_cancelled,
     access::ended_tokens_stay_ended,
-    access::joining_needs_credentials,
+    access::joining_needs_credentials: long,
     access::foreign_pages_are_refused,
     access::ignored_protection_stops_only_a_new_member,
     access::promote_uses_the_tls_flags,

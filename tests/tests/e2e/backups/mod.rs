@@ -24,7 +24,7 @@ use crate::restore::{Content, restored};
 pub const CASES: &[Case] = &tests::cases![
     backups::restored_cluster_behaves_like_the_original: main,
     backups::log_index_and_time_continue_after_restore,
-    backups::etcd_preserves_extra_buckets,
+    backups::etcd_preserves_extra_buckets: long,
     backups::restore_keeps_active_and_previous_machine,
     skips::restore_reuses_no_revision_index_or_term,
     skips::forced_cluster_reuses_no_revision,

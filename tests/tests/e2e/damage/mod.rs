@@ -29,16 +29,16 @@ use self::state::{
 use crate::damage;
 
 pub const CASES: &[Case] = &cases![
-    damage::scrub_detects_damage_and_leader_is_repaired: early,
+    damage::scrub_detects_damage_and_leader_is_repaired: early long,
     damage::damage_is_not_served_applied_or_backed_up,
     damage::damage_at_startup_is_repaired_from_peer: main,
-    damage::two_damaged_members_are_repaired_from_third: early,
-    damage::single_member_exits_with_recovery_advice: early,
+    damage::two_damaged_members_are_repaired_from_third: early long,
+    damage::single_member_exits_with_recovery_advice: early long,
     damage::initial_check_stops_diverged_member,
     damage::periodic_check_raises_alarm,
     damage::compact_hash_check_raises_alarm,
-    damage::random_bit_flips_are_never_served: early,
-    damage::last_log_frame_is_corrected_or_rejected,
+    damage::random_bit_flips_are_never_served: early long,
+    damage::last_log_frame_is_corrected_or_rejected: long,
 ];
 
 const KEY: &str = "account";

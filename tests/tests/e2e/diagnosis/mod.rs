@@ -10,10 +10,10 @@ use tests::case::Case;
 pub use faults::{finds_nothing, names};
 
 pub const CASES: &[Case] = &tests::cases![
-    faults::doctor_names_a_dead_or_frozen_member,
+    faults::doctor_names_a_dead_or_frozen_member: long,
     faults::doctor_names_each_fault_once: slow,
     faults::doctor_names_slow_and_damaged_parts: slow,
-    faults::doctor_names_a_lost_quorum_despite_a_password,
+    faults::doctor_names_a_lost_quorum_despite_a_password: long,
     faults::doctor_finds_a_frozen_member_of_etcd: slow,
     faults::doctor_names_members_with_other_limits,
     hints::each_connection_mistake_has_its_own_hint,

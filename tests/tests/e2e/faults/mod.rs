@@ -27,6 +27,6 @@ pub use self::run::check_recording;
 
 pub const CASES: &[Case] = &tests::cases![
     harness::disk_and_link_faults_take_effect,
-    faults::on_three_members,
+    faults::on_three_members: long,
     faults::on_five_members: slow,
 ];

@@ -27,7 +27,7 @@ pub const CASES: &[Case] = &tests::cases![
     live_queries::watch_ends_with_its_reason,
     live_queries::progress_follows_the_results,
     live_queries::quiet_query_gets_periodic_progress,
-    live_queries::stream_at_its_limit_leaves_room_for_others,
+    live_queries::stream_at_its_limit_leaves_room_for_others: long,
     live_queries::client_that_does_not_read_delays_nobody,
     live_queries::users_get_their_own_results,
     live_queries::last_results_equal_a_get: slow,

@@ -9,7 +9,7 @@ mod support;
 use tests::case::Case;
 
 pub const CASES: &[Case] = &tests::cases![
-    culprits::each_culprit_is_the_first_row_of_its_view,
+    culprits::each_culprit_is_the_first_row_of_its_view: long,
     sizes::sizes_are_exact_and_follow_compaction: slow,
     logs::slow_request_line_names_caller_keys_and_stages,
     logs::request_log_is_filtered_and_holds_no_secrets,

@@ -15,11 +15,11 @@ use tests::wait::eventually;
 use crate::raw::http;
 
 pub const CASES: &[Case] = &tests::cases![
-    auto_join::random_members_lose_their_disks_20_times: early,
+    auto_join::random_members_lose_their_disks_20_times: early long,
     auto_join::random_members_lose_their_disks_100_times: slow,
-    auto_join::damaged_and_outdated_directories_are_set_aside: early,
+    auto_join::damaged_and_outdated_directories_are_set_aside: early long,
     auto_join::cluster_is_founded_only_by_all_initial_members: main,
-    auto_join::lost_quorum_waits_for_the_operator: early,
+    auto_join::lost_quorum_waits_for_the_operator: early long,
     auto_join::old_cluster_returns_after_a_mistaken_forced_cluster,
     auto_join::roles_are_kept_and_live_or_removed_members_are_left_alone: early,
     accidents::leftover_force_flag_is_ignored_beside_a_quorum,
@@ -33,9 +33,9 @@ pub const CASES: &[Case] = &tests::cases![
     accidents::restore_over_old_files_stops_the_start,
     accidents::alarm_ends_with_its_member,
     auto_disarm::nospace_clears_once_there_is_room,
-    histories::empty_member_does_not_vote,
+    histories::empty_member_does_not_vote: long,
     histories::replica_of_a_restored_cluster_stops,
-    histories::removal_in_the_old_history_does_not_end_a_restored_member,
+    histories::removal_in_the_old_history_does_not_end_a_restored_member: long,
     histories::forced_cluster_ends_its_ancestor,
     histories::placeholder_of_etcds_database_is_no_backup,
 ];

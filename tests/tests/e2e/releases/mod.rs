@@ -44,7 +44,7 @@ pub const CASES: &[Case] = &tests::cases![
     holders::lease_holders_module_versions_and_export_of_a_release_are_kept,
     self_upgrade::restored_cluster_upgrades_although_each_step_loses_its_leader: early slow,
     self_upgrade::upgrade_waits_for_a_hold_a_member_and_an_alarm_and_stays_rolled_back: slow,
-    self_upgrade::upgrade_replaces_standard_modules_and_nothing_of_the_users,
+    self_upgrade::upgrade_replaces_standard_modules_and_nothing_of_the_users: long,
     self_upgrade::running_member_rejects_a_peer_that_is_too_old,
     releases::values_of_the_first_release_are_packed: slow,
 ];

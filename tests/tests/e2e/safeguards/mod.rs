@@ -20,7 +20,7 @@ pub const CASES: &[Case] = &tests::cases![
     safeguards::loopback_member_does_not_enable_uploads,
     safeguards::failing_module_stays_active_and_is_reported,
     safeguards::module_cannot_forge_log_lines,
-    safeguards::root_is_never_locked_out,
+    safeguards::root_is_never_locked_out: long,
 ];
 
 /// Writes a component to a file, and returns its path.

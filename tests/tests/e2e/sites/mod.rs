@@ -17,7 +17,7 @@ pub const CASES: &[Case] = &tests::cases![
     replicas::replica_takes_over_after_the_loss_of_all_voters,
     replicas::full_or_diverged_replica_stops_only_itself,
     priorities::leader_stays_while_the_preferred_one_misses_a_voter: slow,
-    priorities::leader_goes_home_unless_an_operator_has_moved_it: early,
+    priorities::leader_goes_home_unless_an_operator_has_moved_it: early long,
     zones::cluster_survives_the_loss_and_return_of_a_zone: early slow,
 ];
 
