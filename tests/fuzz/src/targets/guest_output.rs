@@ -1,7 +1,7 @@
 //! The packed outcomes, changes and count requests that a state machine passes to the host.
 //!
 //! What is decoded must encode to the same bytes. An outcome must be accepted exactly if it keeps
-//! the rules of `wit/3/machine.wit`.
+//! the rules of `wit/3/machine.wit`, and those of `wit/README.md` for events by prefix.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -17,6 +17,9 @@ pub const TARGET: Target = Target { name: "guest-output", max_bytes: 512, seeds,
 
 const DURABLE: u32 = 1;
 const DERIVED: u32 = 2;
+/// The table number of an event by prefix.
+const BY_PREFIX: u32 = u32::MAX;
+const MAX_PREFIXES: usize = 16;
 /// The revision before each entry.
 const REVISION: u64 = 5;
 
@@ -38,9 +41,12 @@ fn seeds() -> Vec<Vec<u8>> {
         |response, events| UncheckedOutcome { response, revision: 6, events, task_pending: true };
     let written = outcome(Ok(b"body".to_vec()), vec![(DURABLE, b"k".to_vec())]);
     let rejected = outcome(Err(Rejection { code: 3, message: "no".into() }), Vec::new());
+    let prefix = |bytes: &[u8]| (BY_PREFIX, [&DURABLE.to_le_bytes(), bytes].concat());
+    let by_prefix = outcome(Ok(Vec::new()), vec![prefix(b"k"), prefix(b"unwritten")]);
     let changes = [put(DURABLE), put(DERIVED), delete].concat();
     vec![
         [encode_entry(1, &changes, &written), encode_entry(2, &[], &rejected)].concat(),
+        encode_entry(1, &changes, &by_prefix),
         encode_count(&CountAt { revision: 7, start: b"a", end: b"b" }),
     ]
 }
@@ -83,11 +89,23 @@ fn check(input: &[u8]) -> bool {
 
 /// Inputs are too short to exceed a limit on size.
 fn is_valid(outcome: &UncheckedOutcome, written: &[(u32, &[u8])]) -> bool {
-    let is_written = |(table, key): &(u32, Vec<u8>)| written.contains(&(*table, key));
-    let is_rejection_valid = |it: &Rejection| (1..=16).contains(&it.code) && written.is_empty();
+    let events = outcome.events.iter().map(|(table, key)| (*table, &key[..]));
+    let (prefixes, rows): (Vec<_>, Vec<_>) = events.partition(|(table, _)| *table == BY_PREFIX);
+    let is_rejection_valid = |it: &Rejection| {
+        (1..=16).contains(&it.code) && written.is_empty() && outcome.events.is_empty()
+    };
     outcome.revision >= REVISION
-        && outcome.events.iter().all(|event| event.0 == DURABLE && is_written(event))
+        && rows.iter().all(|row| row.0 == DURABLE && written.contains(row))
+        && are_prefixes_valid(prefixes.into_iter().map(|(_, key)| key).collect())
         && outcome.response.as_ref().err().is_none_or(is_rejection_valid)
+}
+
+/// Each key is a table number and a prefix. The entry need not have written a row under it.
+fn are_prefixes_valid(mut keys: Vec<&[u8]>) -> bool {
+    keys.sort_unstable();
+    keys.len() <= MAX_PREFIXES
+        && keys.iter().all(|key| key.starts_with(&DURABLE.to_le_bytes()))
+        && keys.array_windows().all(|[earlier, later]| !later.starts_with(earlier))
 }
 
 fn with_length(bytes: &[u8]) -> Vec<u8> {
