@@ -167,11 +167,16 @@ pub(super) type Sender = h2::client::SendRequest<Bytes>;
 
 /// Opens a raw HTTP/2 connection.
 pub(super) async fn connect(address: SocketAddr) -> Sender {
-    let stream = TcpStream::connect(address).await.unwrap();
-    let (sender, connection) = h2::client::handshake(stream).await.unwrap();
-    tokio::spawn(async move {
-        let _ = connection.await;
-    });
+    handshake(TcpStream::connect(address).await.unwrap()).await
+}
+
+async fn handshake(stream: TcpStream) -> Sender {
+    // By default, h2 closes a connection on which about 130 small frames are unread. That many can
+    // arrive while a busy host delays the test's thread.
+    let mut builder = h2::client::Builder::new();
+    builder.data_frame_budget(usize::MAX / 2);
+    let (sender, connection) = builder.handshake(stream).await.unwrap();
+    tokio::spawn(connection);
     sender
 }
 

@@ -10,13 +10,10 @@ use crate::limits;
 const PUT: &str = "/etcdserverpb.KV/Put";
 const VALUE_BYTES: usize = 1 << 20;
 
-async fn connect_from(source: &str, server: SocketAddr) -> h2::client::SendRequest<Bytes> {
+async fn connect_from(source: &str, server: SocketAddr) -> Sender {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(SocketAddr::new(source.parse().unwrap(), 0)).unwrap();
-    let stream = socket.connect(server).await.unwrap();
-    let (sender, connection) = h2::client::handshake(stream).await.unwrap();
-    tokio::spawn(connection);
-    sender
+    handshake(socket.connect(server).await.unwrap()).await
 }
 
 /// The address has used its whole share of large writes, as if on other connections.
