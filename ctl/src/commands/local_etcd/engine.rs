@@ -8,12 +8,11 @@ use std::time::Duration;
 use instar_etcd::rehearsal::Reply;
 use rustix::process::{Pid, getpriority_process, setpriority_process};
 use serde_json::Value;
-use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
 use crate::commands::support::child_process::{exit_text, server_program};
-use crate::commands::support::replayer::directory_in;
+use crate::commands::support::work_directory::WorkDirectory;
 use crate::failure::Failure;
 use crate::go;
 
@@ -27,13 +26,13 @@ const LOG: &str = "log";
 
 pub struct Engine {
     process: Child,
-    scratch: TempDir,
+    scratch: WorkDirectory,
 }
 
 impl Engine {
     /// `server` is the value of `--server`.
     pub fn start(parent: &Path, server: &str) -> Result<Self, Failure> {
-        let scratch = directory_in(parent, "instar-rehearsal-")
+        let scratch = WorkDirectory::create(parent, "instar-rehearsal-")
             .map_err(|failure| failure.with_hint("pass another --scratch-dir"))?;
         let mut command = Command::new(server_program(server)?);
         command.arg("--rehearse").stdin(Stdio::piped()).stdout(Stdio::piped());

@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 use crate::command_line::Invocation;
 use crate::commands::snapshot::restore;
 use crate::commands::support::interrupts::Interrupts;
-use crate::commands::support::replayer::directory_in;
+use crate::commands::support::work_directory::WorkDirectory;
 use crate::failure::{self, Failure};
 use crate::output::{Format, Object, array, line};
 
@@ -62,7 +62,7 @@ pub async fn run(
     let mut interrupts = Interrupts::install()?;
     let has_backup = invocation.is_given("from-backup");
     let directory = if has_backup {
-        Some(directory_in(&std::env::temp_dir(), "instar-machine-")?)
+        Some(WorkDirectory::create(&std::env::temp_dir(), "instar-machine-")?)
     } else {
         None
     };

@@ -4,17 +4,17 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use tempfile::TempDir;
-
-use crate::commands::support::replayer::directory_in;
+use crate::commands::support::work_directory::WorkDirectory;
 use crate::failure::Failure;
 use crate::go;
 
 pub const AUTHORITIES: &str = "ca";
 pub const CLIENTS: &str = "clients";
+/// The name of the unfinished folder in its work directory.
+const STAGED: &str = "folder";
 
 pub struct NewFolder {
-    staged: TempDir,
+    work: WorkDirectory,
     /// Absolute.
     pub path: PathBuf,
 }
@@ -24,21 +24,22 @@ impl NewFolder {
         let path = std::path::absolute(path)?;
         if path.exists() && !fs::read_dir(&path).is_ok_and(|mut entries| entries.next().is_none()) {
             let message = format!("{} exists, so nothing was written", path.display());
-            return Err(Failure::error(message).with_hint("choose another name"));
+            return Err(Failure::error(message).with_hint("move it away, or choose another name"));
         }
-        Ok(Self { staged: directory_in(path.parent().unwrap_or(&path), ".instar-new-")?, path })
+        let work = WorkDirectory::create(path.parent().unwrap_or(&path), ".instar-new-")?;
+        let staged = work.path().join(STAGED);
+        instar_storage::create_private_directory(&staged).map_err(failed("create", &staged))?;
+        Ok(Self { work, path })
     }
 
     /// Where a file is until `finish`.
     pub fn staged(&self, name: impl AsRef<Path>) -> PathBuf {
-        self.staged.path().join(name)
+        self.work.path().join(STAGED).join(name)
     }
 
     /// Fails if the folder has appeared meanwhile.
     pub fn finish(self) -> Result<(), Failure> {
-        fs::rename(self.staged.path(), &self.path).map_err(failed("create", &self.path))?;
-        drop(self.staged.keep());
-        Ok(())
+        fs::rename(self.work.path().join(STAGED), &self.path).map_err(failed("create", &self.path))
     }
 }
 

@@ -18,8 +18,8 @@ use instar_storage::NewMember;
 use super::extra_buckets;
 use super::file::{self, verify_checksum};
 use crate::command_line::Invocation;
-use crate::commands::support::replayer::Replayer;
-use crate::commands::support::{moment, server_config};
+use crate::commands::support::replayer::{self, Replayer};
+use crate::commands::support::{moment, server_config, work_directory};
 use crate::failure::Failure;
 use crate::output::line;
 use crate::{go, logging};
@@ -33,6 +33,11 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
         return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
     }
     let (config, data_dir) = member(&invocation)?;
+    // The disk of the data directory has room for a state.
+    let absolute = std::path::absolute(&data_dir)?;
+    let directory = absolute.ancestors().find(|it| it.is_dir()).unwrap_or(&absolute);
+    // An existing data directory may hold the work directory of a killed restore.
+    work_directory::remove_abandoned(directory, replayer::PREFIX);
     check_directories(&invocation, &data_dir)?;
     let options = RestoreOptions {
         bump: invocation.is_given("bump-revision").then_some(bump),
@@ -42,9 +47,6 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
         extra_buckets: extra_buckets::wanted(&invocation)?,
     };
     let member = NewMember { data_dir: &data_dir, member_id: config.member_id };
-    // The disk of the data directory has room for a state.
-    let absolute = std::path::absolute(&data_dir)?;
-    let directory = absolute.ancestors().find(|it| it.is_dir()).unwrap_or(&absolute);
     let target = moment::target(&invocation, "to")?;
     if path.contains("://") {
         let replayer = Replayer::new(&invocation, path)?;

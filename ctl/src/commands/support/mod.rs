@@ -19,3 +19,4 @@ pub mod size;
 pub mod text_table;
 pub mod watch_stream;
 pub mod words;
+pub mod work_directory;

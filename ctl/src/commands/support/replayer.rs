@@ -1,7 +1,5 @@
 //! Runs the `instar` binary to replay an archive, because only that binary has the WebAssembly engine.
 
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -11,18 +9,17 @@ use instar_archive::job::{
     Compared, Exported, Job, Listed, Message, RevisionFilter, Task, Verified,
 };
 use instar_config::ArchiveUrl;
-use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
 use crate::command_line::Invocation;
 use crate::commands::support::child_process::{exit_text, server_program};
 use crate::commands::support::interrupts::Interrupts;
+use crate::commands::support::work_directory::WorkDirectory;
 use crate::failure::{self, Failure};
-use crate::go;
 
 /// Starts the name of a replay's work directory.
-const PREFIX: &str = "instar-archive-";
+pub const PREFIX: &str = "instar-archive-";
 
 /// An archive, with the flags that say how to read it.
 pub struct Replayer {
@@ -39,7 +36,7 @@ pub struct Replayer {
 pub struct Export {
     pub exported: Exported,
     pub file: PathBuf,
-    _directory: TempDir,
+    _directory: WorkDirectory,
 }
 
 /// Parses a URL, and warns if it may be mistyped.
@@ -65,7 +62,7 @@ impl Replayer {
 
     /// Exports to a temporary directory in `parent`, and prints the warnings.
     pub async fn export(&self, target: Target, parent: &Path) -> Result<Export, Failure> {
-        let directory = directory_in(parent, PREFIX)?;
+        let directory = WorkDirectory::create(parent, PREFIX)?;
         let file = directory.path().join("backup");
         let task = Task::Export(target, file.clone());
         let Message::Exported(exported) = self.run(task, &directory).await? else {
@@ -87,7 +84,7 @@ impl Replayer {
 
     pub async fn verify(&self, from: Option<Target>, to: Target) -> Result<Verified, Failure> {
         match self
-            .run(Task::Verify { from, to }, &directory_in(&std::env::temp_dir(), PREFIX)?)
+            .run(Task::Verify { from, to }, &WorkDirectory::create(&std::env::temp_dir(), PREFIX)?)
             .await?
         {
             Message::Verified(verified) => Ok(verified),
@@ -97,7 +94,10 @@ impl Replayer {
 
     pub async fn list(&self, filter: RevisionFilter) -> Result<Listed, Failure> {
         match self
-            .run(Task::ListRevisions(filter), &directory_in(&std::env::temp_dir(), PREFIX)?)
+            .run(
+                Task::ListRevisions(filter),
+                &WorkDirectory::create(&std::env::temp_dir(), PREFIX)?,
+            )
             .await?
         {
             Message::Listed(listed) => Ok(listed),
@@ -108,13 +108,13 @@ impl Replayer {
     /// Compares the state machine in a file with the one that was active since a time.
     pub async fn compare(&self, component: &Path, since_ms: u64) -> Result<Compared, Failure> {
         let task = Task::Compare { component: component.to_owned(), since_ms };
-        match self.run(task, &directory_in(&std::env::temp_dir(), PREFIX)?).await? {
+        match self.run(task, &WorkDirectory::create(&std::env::temp_dir(), PREFIX)?).await? {
             Message::Compared(compared) => Ok(compared),
             _ => Err(unusable(&self.server, "it did not compare")),
         }
     }
 
-    async fn run(&self, task: Task, directory: &TempDir) -> Result<Message, Failure> {
+    async fn run(&self, task: Task, directory: &WorkDirectory) -> Result<Message, Failure> {
         let job = Job {
             url: self.url.clone(),
             instance_credentials: self.instance_credentials,
@@ -126,17 +126,6 @@ impl Replayer {
         };
         run(&self.server, &job).await
     }
-}
-
-/// A work directory. It holds decrypted data, so only its owner may read it.
-pub fn directory_in(parent: &Path, prefix: &str) -> Result<TempDir, Failure> {
-    let mut builder = tempfile::Builder::new();
-    builder.prefix(prefix).permissions(Permissions::from_mode(0o700));
-    // Its own error would name a directory that the user has not chosen.
-    parent.metadata().and_then(|_| builder.tempdir_in(parent)).map_err(|error| {
-        let why = go::io_error(&error);
-        Failure::error(format!("cannot create a directory in {}: {why}", parent.display()))
-    })
 }
 
 fn unusable(program: &Path, reason: impl std::fmt::Display) -> Failure {
