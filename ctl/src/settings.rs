@@ -229,7 +229,8 @@ fn show_flags(invocation: &Invocation) {
     }
 }
 
-fn variable(flag: &str) -> String {
+/// The environment variable that sets a global flag.
+pub fn variable(flag: &str) -> String {
     format!("{VARIABLE_PREFIX}{}", flag.to_uppercase().replace('-', "_"))
 }
 

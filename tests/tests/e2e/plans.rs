@@ -113,6 +113,9 @@ pub async fn dry_run_near_the_quota_raises_no_alarm(ctx: TestContext) -> Result<
 pub async fn printed_command_has_the_revision_of_a_time(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     let (_cluster, client, ctl) = start(&ctx, spec(&ctx, ctx.subject)).await?;
+    // The printed command runs with the same variables, so it must not repeat them as flags.
+    let with_variable = |ctl: Ctl| ctl.env("ETCDCTL_KEEPALIVE_TIME", "30s");
+    let ctl = with_variable(ctl);
     ctl.with_input(&lines("/a b/", 300, 1)).succeeds("import -").await?;
     let before = values(&client, "/a b/", 0).await?;
     let time = instar_archive::format_time(moment().await);
@@ -128,7 +131,7 @@ pub async fn printed_command_has_the_revision_of_a_time(ctx: TestContext) -> Res
     ensure!(command.contains("--to-rev=2") && !command.contains("--to-time"), "{command}");
     let script =
         format!("{} {command}", Program::Instar.binary()?.with_file_name("instarctl").display());
-    Ctl::new("bash").succeeds(&["-c", &script]).await?;
+    with_variable(Ctl::new("bash")).succeeds(&["-c", &script]).await?;
     ensure!(values(&client, "/a b/", 0).await? == before, "{command}");
     Ok(Verdict::Passed)
 }

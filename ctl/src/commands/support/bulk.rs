@@ -13,6 +13,7 @@ use crate::command_line::bytes::to_bytes;
 use crate::command_line::{Flag, Invocation, Kind, Value, flag};
 use crate::failure::{self, Failure};
 use crate::output::{Format, Output, counted, line};
+use crate::settings;
 
 pub const YES: Flag = flag("yes", Kind::Bool, "", "do not ask for confirmation").short('y');
 pub const DRY_RUN: Flag =
@@ -165,6 +166,11 @@ impl Writing<'_> {
         }
         ["password", "auth-jwt-token", "dry-run"]
             .into_iter()
+            .for_each(|flag| invocation.unset(flag));
+        // A flag is an error while its variable is set.
+        let inherited = self.invocation.inherited().map(|flag| flag.name);
+        inherited
+            .filter(|flag| std::env::var_os(settings::variable(flag)).is_some())
             .for_each(|flag| invocation.unset(flag));
         let mut words = Vec::from_iter(invocation.path.iter().map(|word| (*word).to_owned()));
         words.extend(invocation.given_flags());
