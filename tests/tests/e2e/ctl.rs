@@ -3,6 +3,7 @@
 
 mod checks;
 mod doctor;
+mod incomplete;
 mod installed;
 mod reconnecting;
 pub mod runner;
@@ -12,6 +13,9 @@ mod tls;
 
 pub use checks::check_commands_work_in_a_terminal;
 pub use doctor::doctor_diagnoses_common_problems;
+pub use incomplete::{
+    cluster_flag_names_a_member_without_a_url, doctor_fails_without_the_root_role,
+};
 pub use installed::{
     completions_and_man_pages_are_generated, only_instarctl_adds_to_etcds_version_lines,
 };

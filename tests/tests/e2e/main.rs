@@ -118,6 +118,8 @@ const CASES: &[Case] = &tests::cases![
     ctl::unreachable_server_is_reported,
     ctl::tls_flags_and_variables_match_etcdctl: long,
     ctl::doctor_diagnoses_common_problems: long,
+    ctl::doctor_fails_without_the_root_role,
+    ctl::cluster_flag_names_a_member_without_a_url,
     ctl::check_commands_work_in_a_terminal: long,
     ctl::completions_and_man_pages_are_generated,
     ctl::only_instarctl_adds_to_etcds_version_lines,

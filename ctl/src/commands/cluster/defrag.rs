@@ -21,10 +21,11 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     }
     let settings = Settings::read(&mut invocation)?;
     let mut failed = false;
-    for address in endpoint::endpoints(&invocation, &settings).await? {
+    let endpoints = endpoint::endpoints(&invocation, &settings).await?;
+    for address in &endpoints.urls {
         let started = Instant::now();
         let request = async {
-            let client = endpoint::connect(&invocation, &settings, &address).await?;
+            let client = endpoint::connect(&invocation, &settings, address).await?;
             let request =
                 async { rpc!(client, Never, maintenance.defragment(pb::DefragmentRequest {})) };
             long_operation::wait(&invocation, &client, Needs::OneMember, request).await
@@ -39,5 +40,6 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             }
         }
     }
+    endpoints.require_all()?;
     if failed { Err(Failure::silent(failure::ERROR)) } else { Ok(()) }
 }

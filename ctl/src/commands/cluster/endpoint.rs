@@ -17,12 +17,14 @@ use crate::settings::Settings;
 pub async fn health(mut invocation: Invocation) -> Result<(), Failure> {
     let settings = Settings::read(&mut invocation)?;
     let endpoints = endpoints(&invocation, &settings).await?;
-    let queried = endpoints.iter().map(|endpoint| check_health(&invocation, &settings, endpoint));
+    let queried =
+        endpoints.urls.iter().map(|endpoint| check_health(&invocation, &settings, endpoint));
     let mut healths = join_all(queried).await;
     // List the fastest endpoint first.
     healths.sort_by_key(|health| health.took);
     let is_unhealthy = healths.iter().any(|health| !health.error.is_empty());
     settings.output.print(&Reply::Health(healths))?;
+    endpoints.require_all()?;
     if is_unhealthy { Err(Failure::error("unhealthy cluster")) } else { Ok(()) }
 }
 
@@ -84,21 +86,23 @@ pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
     let settings = Settings::read(&mut invocation)?;
     let mut statuses = Vec::new();
     let mut failed = false;
-    for endpoint in endpoints(&invocation, &settings).await? {
+    let endpoints = endpoints(&invocation, &settings).await?;
+    for endpoint in &endpoints.urls {
         let queried = async {
-            let client = connect(&invocation, &settings, &endpoint).await?;
+            let client = connect(&invocation, &settings, endpoint).await?;
             rpc!(client, Read, maintenance.status(pb::StatusRequest {}))
         };
         match queried.await {
-            Ok(status) => statuses.push((endpoint, status)),
+            Ok(status) => statuses.push((endpoint.clone(), status)),
             Err(failure) => {
                 err_line!("Failed to get the status of endpoint {endpoint} ({failure})");
-                print_last_error(&endpoint, &failure);
+                print_last_error(endpoint, &failure);
                 failed = true;
             }
         }
     }
     settings.output.print(&Reply::Status(statuses))?;
+    endpoints.require_all()?;
     if failed { Err(Failure::silent(failure::ERROR)) } else { Ok(()) }
 }
 
@@ -107,15 +111,16 @@ pub async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {
     let revision = invocation.integer("rev");
     let mut hashes = Vec::new();
     let mut last = None;
-    for endpoint in endpoints(&invocation, &settings).await? {
+    let endpoints = endpoints(&invocation, &settings).await?;
+    for endpoint in &endpoints.urls {
         let queried = async {
-            let client = connect(&invocation, &settings, &endpoint).await?;
+            let client = connect(&invocation, &settings, endpoint).await?;
             let request =
                 async { rpc!(client, Read, maintenance.hash_kv(pb::HashKvRequest { revision })) };
             long_operation::wait(&invocation, &client, Needs::OneMember, request).await
         };
         match queried.await {
-            Ok(hash) => hashes.push((endpoint, hash)),
+            Ok(hash) => hashes.push((endpoint.clone(), hash)),
             Err(failure) => {
                 err_line!("Failed to get the hash of endpoint {endpoint} ({failure})");
                 last = Some(failure);
@@ -123,6 +128,7 @@ pub async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {
         }
     }
     settings.output.print(&Reply::HashKv(hashes))?;
+    endpoints.require_all()?;
     last.map_or(Ok(()), Err)
 }
 
@@ -143,13 +149,31 @@ pub async fn connect(
     Client::connect(&settings.at(endpoint), Some(timeout)).await
 }
 
+pub struct Endpoints {
+    pub urls: Vec<String>,
+    /// The members that have not published a client URL since the cluster was created or restored.
+    /// `member list` shows them as started, unlike a member that was only added.
+    without_url: Vec<String>,
+}
+
+impl Endpoints {
+    /// Fails if `urls` leaves out a member.
+    pub fn require_all(&self) -> Result<(), Failure> {
+        if self.without_url.is_empty() {
+            return Ok(());
+        }
+        let names = self.without_url.join(", ");
+        Err(Failure::error(format!("these members have no client URL, and were left out: {names}"))
+            .with_hint(
+                "start them: they have not served since the cluster was created or restored",
+            ))
+    }
+}
+
 /// Returns the configured endpoints or, with `--cluster`, those of all members.
-pub async fn endpoints(
-    invocation: &Invocation,
-    settings: &Settings,
-) -> Result<Vec<String>, Failure> {
+pub async fn endpoints(invocation: &Invocation, settings: &Settings) -> Result<Endpoints, Failure> {
     if !invocation.flag("cluster") {
-        return Ok(settings.endpoints.clone());
+        return Ok(Endpoints { urls: settings.endpoints.clone(), without_url: Vec::new() });
     }
     let queried = async {
         let timeout = invocation.duration("command-timeout");
@@ -160,5 +184,9 @@ pub async fn endpoints(
     let listed = queried.await.map_err(|failure| {
         failure.map(|why| format!("failed to fetch endpoints from etcd cluster member list: {why}"))
     })?;
-    Ok(listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+    let without_url =
+        listed.members.iter().filter(|it| it.client_ur_ls.is_empty() && !it.name.is_empty());
+    let without_url = without_url.map(|member| member.name.clone()).collect();
+    let urls = listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect();
+    Ok(Endpoints { urls, without_url })
 }

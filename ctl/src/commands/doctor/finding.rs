@@ -97,9 +97,21 @@ pub fn clock(address: &str, clock: &Difference) -> Finding {
 
 impl CheckError for Failure {
     fn is_expected(&self) -> bool {
-        let denials = [Cause::PermissionDenied, Cause::UserEmpty, Cause::UserNotFound];
-        denials.contains(&self.cause) || self.is_unimplemented()
+        is_denial(self) || self.is_unimplemented()
     }
+}
+
+fn is_denial(failure: &Failure) -> bool {
+    [Cause::PermissionDenied, Cause::UserEmpty, Cause::UserNotFound].contains(&failure.cause)
+}
+
+/// The problem of a caller whom a check for root has refused. Without it, `doctor` would succeed
+/// although most checks were skipped.
+pub fn missing_role(failure: &Failure) -> Option<Finding> {
+    is_denial(failure).then(|| {
+        let summary = "most checks need the root role, which this user lacks".to_owned();
+        Finding::Problem(summary, "run doctor with the password or the certificate of root")
+    })
 }
 
 #[cfg(test)]

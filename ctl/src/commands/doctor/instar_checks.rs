@@ -37,7 +37,9 @@ pub async fn check(clients: &[&Client], timeout: Duration) -> Vec<Finding> {
     let modules = modules.await;
     let listed = modules.iter().flatten().flat_map(|it| &it.modules);
     let mistakes = Vec::from_iter(listed.flat_map(super::prefixes::check));
-    instar_doctor::components(status, machines.await, modules).into_iter().chain(mistakes).collect()
+    let missing_role = status.as_ref().err().and_then(super::finding::missing_role);
+    let components = instar_doctor::components(status, machines.await, modules);
+    missing_role.into_iter().chain(components).chain(mistakes).collect()
 }
 
 async fn upgrade_status(

@@ -1,7 +1,7 @@
 //! Makes the requests for the production checklist, and for the source of the cluster's limits.
 
 use instar_doctor::production::{self, ClusterFacts};
-use instar_doctor::{Finding, failed, not_checked};
+use instar_doctor::{Finding, failed};
 use proto::etcdserverpb as etcd;
 use proto::instar::v1 as pb;
 
@@ -34,7 +34,8 @@ pub async fn check(
             }
         }
         Err(why) if is_wanted.is_some() && why.is_unimplemented() => {
-            found.push(not_checked(SUBJECT, "the server runs etcd"));
+            let summary = format!("{SUBJECT}: not checked (the server runs etcd)");
+            found.push(Finding::Problem(summary, "pass --production only for a cluster of Instar"));
         }
         Err(why) if is_wanted.is_some() => found.push(failed(SUBJECT, why)),
         _ => {}

@@ -29,6 +29,10 @@ pub async fn run(
     // `explain` must not take an unimplemented member list for a missing load service.
     let endpoints = endpoint::endpoints(invocation, settings).await;
     let endpoints = endpoints.map_err(|failure| Failure { grpc_code: None, ..failure })?;
+    if let Err(failure) = endpoints.require_all() {
+        err_line!("Not following all members: {failure}");
+    }
+    let endpoints = endpoints.urls;
     let open = async |address: &String| {
         let client = endpoint::connect(invocation, settings, address).await?;
         let mut responses = rpc!(client, Read, load.follow(request.clone()))?;
