@@ -63,6 +63,11 @@ pub const ETCD_MEMBER_LIST_BYTES: usize = 1 << 20;
 pub const FORWARD_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// The time for such a check, or for a round trip to that member.
 pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// The flow control window of a connection to that member. Each call still holds at most
+/// `CALL_WINDOW_BYTES`. h2 counts 256 bytes for each small unread frame, and closes the connection
+/// when they reach half of this window; hyper cannot set that limit apart. This window has room for
+/// 256 stalled calls with the smallest responses.
+pub const FORWARD_WINDOW_BYTES: u32 = 256 << 20;
 
 /// How long a rehearsal waits for etcd to write an entry that it has committed.
 pub const REHEARSAL_WAL_WAIT: Duration = Duration::from_secs(10);

@@ -249,7 +249,7 @@ impl Target {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .initial_stream_window_size(limits::CALL_WINDOW_BYTES)
-            .initial_connection_window_size(limits::WIDE_CONNECTION_WINDOW_BYTES);
+            .initial_connection_window_size(limits::FORWARD_WINDOW_BYTES);
         let (sender, connection) =
             builder.handshake(self.dial().await?).await.map_err(io::Error::other)?;
         tokio::spawn(drive(connection));

@@ -1,7 +1,11 @@
 //! A replaced member while etcd still has a quorum.
 
-use anyhow::{Context, Result, ensure};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use futures_util::future::try_join_all;
 use proto::etcdserverpb as pb;
+use proto::etcdserverpb::watch_request::RequestUnion;
 use rcgen::ExtendedKeyUsagePurpose;
 use tests::case::{TestContext, Verdict};
 use tests::client::within;
@@ -263,4 +267,50 @@ pub async fn forwarder_takes_the_bursts_that_the_server_takes(ctx: TestContext) 
         "{bytes} bytes, {trailers:?}"
     );
     Ok(Verdict::Passed)
+}
+
+/// The client opens many watches on one connection, and reads them only after many small writes.
+pub async fn stalled_forwarded_watches_get_every_event(ctx: TestContext) -> Result<Verdict> {
+    const WATCHES: usize = 200;
+    const EVENTS: usize = 500;
+    tests::needs_etcd!();
+    let mut cluster = etcd(Release::V3_7, 3, &ctx.directory)?.start().await?;
+    populate(&cluster.client(0)).await?;
+    replace_and_forward(&mut cluster.members[0]).await?;
+    let address = &cluster.members[0].address;
+    let create = pb::WatchCreateRequest { key: "key".into(), ..Default::default() };
+    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut connection = h2_connect(address).await?;
+    let mut watches = Vec::new();
+    for _ in 0..WATCHES {
+        let request = grpc_request(address, "/etcdserverpb.Watch/Watch")?;
+        let (response, mut requests) = connection.send_request(request, false)?;
+        requests.send_data(framed(&prost::Message::encode_to_vec(&create)), true)?;
+        let mut body = response.await?.into_body();
+        let created = body.data().await.context("the watch was not created")??;
+        body.flow_control().release_capacity(created.len())?;
+        watches.push(body);
+    }
+    let writer = cluster.client(1);
+    for _ in 0..EVENTS {
+        writer.put("key", "").await?;
+    }
+    let reads = try_join_all(watches.into_iter().map(|body| read_events(body, b"key", EVENTS)));
+    tokio::time::timeout(Duration::from_secs(60), reads).await.context("events are missing")??;
+    Ok(Verdict::Passed)
+}
+
+/// Reads a watch until `key` has occurred `expected` times.
+async fn read_events(mut body: h2::RecvStream, key: &[u8], expected: usize) -> Result<()> {
+    let (mut received, mut events) = (Vec::new(), 0);
+    while events < expected {
+        let Some(chunk) = body.data().await.transpose()? else {
+            bail!("a watch ended after {events} events: {:?}", body.trailers().await);
+        };
+        body.flow_control().release_capacity(chunk.len())?;
+        let unsearched = received.len().saturating_sub(key.len() - 1);
+        received.extend_from_slice(&chunk);
+        events += received[unsearched..].windows(key.len()).filter(|part| *part == key).count();
+    }
+    Ok(())
 }

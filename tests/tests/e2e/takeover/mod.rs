@@ -105,6 +105,7 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::backups_move_from_etcd_3_4_and_back: slow,
     takeover::member_forwards_until_the_majority: long,
     forwarding::forwarder_takes_the_bursts_that_the_server_takes,
+    forwarding::stalled_forwarded_watches_get_every_event: long,
     takeover::streams_leave_a_frozen_etcd_member: early,
     takeover::member_forwards_to_etcd_3_6: slow,
     takeover::member_forwards_with_its_client_certificate,
