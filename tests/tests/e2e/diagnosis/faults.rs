@@ -178,7 +178,9 @@ pub async fn doctor_names_a_lost_quorum_despite_a_password(ctx: TestContext) -> 
     client.add_user("app", "secret").await?;
     client.auth.clone().auth_enable(pb::AuthEnableRequest {}).await?;
     let ctl = through(&cluster, &[0])?;
-    let output = finds_nothing(&ctl.as_user("app", "secret")).await?;
+    let app = ctl.as_user("app", "secret");
+    names(&app, &["need the root role"]).await?;
+    let (_, output) = problems(&app).await?;
     ensure!(output.contains("skip  the load: not checked (etcdserver: permission"), "{output}");
     names(&ctl.as_user("root", "wrong"), &["authentication failed", "--user"]).await?;
 
